@@ -275,7 +275,7 @@ impl ClosedSegments {
         self.segments.len()
     }
 
-    /// Their bytes.
+    /// The total length of the segments.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.segments.values().map(|it| u64::from(it.length)).sum()

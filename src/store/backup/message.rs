@@ -37,7 +37,7 @@ pub struct Ack {
     pub stamp: u64,
     /// The bytes that it has without a gap.
     pub received: u32,
-    /// Those that are fsynced.
+    /// How many of the received bytes are fsynced.
     pub synced: u32,
     /// It takes no more: the log is fenced, the copy is gone or damaged, or the disk is full. Only the name is valid.
     pub is_refused: bool,
@@ -48,7 +48,7 @@ pub struct Ack {
 pub enum Condition {
     /// It has all that this member has acknowledged for the segment, and no trailer.
     Open,
-    /// The same after a restart that found no end mark, which a power cut or a truncation may have taken.
+    /// Like `Open`, but a restart found no end mark, which a power cut or a truncation may have removed.
     Torn,
     /// It may lack an end: its process crashed with buffered writes, or it is damaged, or it is being re-replicated.
     Unproven,
@@ -112,7 +112,7 @@ pub enum Response {
     Entries,
     /// The chunks follow.
     Chunks,
-    /// They are buffered.
+    /// The backup has buffered the chunks.
     Written,
     /// The buffer is full; repeat the request.
     Busy,

@@ -54,8 +54,8 @@ pub fn prove<'a>(anchor: SegmentNumber, inventories: impl Iterator<Item = (Id, &
     prove_among(&[], anchor, inventories)
 }
 
-/// The same if `everyone` lists all members, and all have answered. A backup without an intact copy is then known to be the
-/// damaged one, and no later segment can be hidden.
+/// Like [`prove`], where `everyone` lists all members if all have answered. A backup without an intact copy is then
+/// known to be the damaged one, and no later segment can be hidden.
 #[must_use]
 pub fn prove_among<'a>(
     everyone: &[Id],

@@ -69,7 +69,7 @@ impl Rollover {
         self.advance(Step::Close, Step::Write);
     }
 
-    /// One of them will not store it.
+    /// A backup of the previous head will not store its trailer.
     pub fn on_close_failed(&mut self) {
         self.may_close = false;
         self.advance(Step::Close, Step::Anchor);

@@ -7,7 +7,7 @@
 //! chunk   payload_bytes(3) kind(1) checksum(8) payload
 //! ```
 //!
-//! The checksum is XXH3-64, and also covers the chunk's length and kind. Release `111c48e` reads an end mark as a torn
+//! The checksum is XXH3-64, and also covers the chunk's length and kind. Late 0.1.0 reads an end mark as a torn
 //! chunk. In this mode the strict entry of the node's own log ends with the byte 1.
 
 use super::{Backup, Name, SegmentNumber, Size, to_bytes};
@@ -29,7 +29,7 @@ pub const SIZES_MAX: usize = 4_096;
 pub enum Kind {
     /// The [`Header`] of a copy that was written while the segment was the head.
     Header = 1,
-    /// The same in a copy that was made later.
+    /// The [`Header`] of a copy that was made later, rather than written while the segment was the head.
     CopiedHeader,
     /// Whole log entries.
     Entries,

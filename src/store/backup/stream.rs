@@ -80,7 +80,7 @@ pub struct Stream {
     pub followers: Vec<Follower>,
     /// Backups acknowledge with their fsync.
     is_sync: bool,
-    /// Those after `committed`.
+    /// The chunks after the offset `committed`.
     chunks: VecDeque<Chunk>,
     committed: u32,
     length: u32,

@@ -25,15 +25,15 @@ pub struct Disk {
     is_harmed: bool,
     /// The lengths of truncated slots; 0 also stands for a deleted one.
     lengths: BTreeMap<u32, usize>,
-    /// There is room for so many; 0 = for any number.
+    /// How many slots the disk has room for; 0 is unlimited.
     slots_max: u32,
     /// On a nearly full copy-on-write filesystem, the pages that can still be written.
     writable_pages: Option<usize>,
-    /// Those that were written, and not with zeros alone. All others are zeros.
+    /// The pages that were written with anything but zeros. All other pages read as zeros.
     pages: BTreeMap<Place, Vec<u8>>,
     /// What a power cut may take back: the last durable bytes of each page that was written since.
     unsynced_pages: BTreeMap<Place, Vec<u8>>,
-    /// The same of pages that a failed sync has left in the system's memory, which takes them for durable.
+    /// The last durable bytes of each page that a failed fsync has left in the page cache, wrongly marked as clean.
     lost_pages: BTreeMap<Place, Vec<u8>>,
 }
 
@@ -50,7 +50,7 @@ impl Disk {
         Self::new(Geometry::SMALL)
     }
 
-    /// The same disk with room for so many slots; 0 = for any number.
+    /// Limits the disk to this many slots; 0 is unlimited.
     #[must_use]
     pub fn with_slots(self, slots_max: u32) -> Self {
         Self { slots_max, ..self }

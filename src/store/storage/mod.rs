@@ -67,7 +67,7 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// That of a tombstone.
+    /// The metadata of a tombstone.
     #[must_use]
     pub fn of_tombstone(version: Version) -> Self {
         Self { version, removed: true, client_version: 0, contents: 0, form: Form::Plain, expires_at: 0 }
@@ -122,9 +122,9 @@ pub struct Usage {
     pub keys: usize,
     /// Tombstones.
     pub tombstones: usize,
-    /// The same by kind.
+    /// The number of tombstones of each [`Tombstone`] kind.
     pub by_kind: [usize; Tombstone::ALL.len()],
-    /// The memory of the acknowledged ones.
+    /// The memory of the acknowledged tombstones.
     pub reclaimable_bytes: usize,
     /// Payload bytes: keys and values.
     pub payload_bytes: usize,
@@ -217,7 +217,8 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Stores a record if it is newer. `may_use_reserve` lets an overwrite or delete use the memory reserve.
     fn write(&self, partition: u16, key: &Key, record: &Record<'_>, may_use_reserve: bool) -> Written;
 
-    /// The same for a record of a partition transfer. It may use the reserve, and is not [reported as late](Self::seal).
+    /// Stores a record of a partition transfer if it is newer. It may use the reserve, and is not
+    /// [reported as late](Self::seal).
     fn write_copy(&self, partition: u16, key: &Key, record: &Record<'_>) -> Written;
 
     /// Like [`write`](Self::write), but does nothing if `is_cancelled`. That runs under the key's lock, and may not call the engine.

@@ -61,7 +61,7 @@ pub const CONTEXT_AHEAD_NANOS_MAX: u64 = 24 * 60 * 60 * 1_000_000_000;
 
 /// A writer and a count.
 const DOT_BYTES: usize = 16;
-/// The same with the time of its last use.
+/// The encoded length of a dot and the time of its last use.
 const SEEN_BYTES: usize = DOT_BYTES + 8;
 /// What a value takes beside its bytes: the place of its writer, count, time, version, length.
 const VALUE_OVERHEAD_BYTES: usize = 1 + 8 + 8 + 4 + 2;
@@ -99,8 +99,8 @@ impl Dot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     counter: u64,
-    /// When the last of them came or was replaced. What was replaced lately is what a replica may still
-    /// have, so it is the last to be forgotten.
+    /// When the writer's latest event arrived or was replaced. A replica may still have what was replaced recently, so
+    /// that is forgotten last.
     used_at: u64,
 }
 
@@ -150,7 +150,8 @@ pub struct CausalContext {
 }
 
 impl CausalContext {
-    /// Whether a server of this cluster can have given it out by now (nanoseconds since the epoch).
+    /// Whether a server of this cluster could have issued the context by `time`, in nanoseconds since the Unix epoch:
+    /// none of its counters is more than [`CONTEXT_AHEAD_NANOS_MAX`] ahead.
     #[must_use]
     pub fn is_possible_at(&self, time: u64) -> bool {
         self.largest_counter() <= time.saturating_add(CONTEXT_AHEAD_NANOS_MAX)
@@ -208,8 +209,8 @@ impl Written {
 
 /// The concurrent values of a key, and what they have replaced.
 ///
-/// Every value's dot is among the events seen; no event of `superseded` is. [`Self::bound`] holds after
-/// every change.
+/// Invariants: the version vector `seen` covers the dot (writer and counter) of every value, and no dot in
+/// `superseded`. [`Self::bound`] enforces the size limits after every change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Siblings {
     seen: Writers,

@@ -22,7 +22,7 @@ pub enum Tombstone {
 impl Tombstone {
     /// All kinds, in the order of their discriminants.
     pub const ALL: [Self; 4] = [Self::Delete, Self::Transient, Self::Acknowledged, Self::Expiry];
-    /// Those that deletes leave.
+    /// The kinds of tombstone that deletes leave.
     pub const OF_DELETES: [Self; 3] = [Self::Acknowledged, Self::Transient, Self::Delete];
 
     /// The kind with which a tombstone of this version starts.

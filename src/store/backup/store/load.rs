@@ -3,7 +3,7 @@
 //!
 //! Invariant: the heads file is a lower bound. It is written after the fsyncs, so it may be late or lost without harm.
 //!
-//! The heads file is a `postcard` map followed by its XXH3-64. Release `111c48e` ignores it.
+//! The heads file is a `postcard` map followed by its XXH3-64. Late 0.1.0 ignores it.
 
 use super::{Cause, Copy, Store, read_valid_until};
 use crate::backup::segment::{CHUNK_HEAD_BYTES, Header, Kind, chunk_bytes, chunk_head, chunks, end_mark};

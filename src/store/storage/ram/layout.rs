@@ -47,10 +47,10 @@ const UNITS_MAX: usize = (PREFIX_BYTES_MAX + LENGTH_MAX).div_ceil(UNIT_BYTES);
 
 const REMOVED: u8 = 1;
 const SET: u8 = 2;
-/// These two share a byte with the key's length.
+/// The `ITEM` and `LARGE` flags share a byte with the key's length.
 const ITEM: u8 = 64;
 const LARGE: u8 = 128;
-/// These two share a field with the slot.
+/// The `TRANSIENT` and `ACKNOWLEDGED` flags share a field with the slot.
 const TRANSIENT: u16 = 1 << 14;
 const ACKNOWLEDGED: u16 = 1 << 15;
 /// The bits above the flags hold the epoch of the record's last log entry.
@@ -186,7 +186,7 @@ impl Header {
         (self.flags & SET | self.key_bytes & ITEM) == 0
     }
 
-    /// The same header, which must be plain, in a form from which the compiler can tell.
+    /// Clears the set and item bits of a header that is already plain, so that the compiler knows that it is.
     #[inline(always)]
     pub(super) fn known_plain(self) -> Self {
         debug_assert!(self.is_plain());
@@ -234,7 +234,7 @@ impl Header {
         }
     }
 
-    /// The same header with the flag of this kind.
+    /// A copy of the header, flagged as this kind of tombstone.
     pub(super) fn marked_as(self, kind: Tombstone) -> Self {
         let flag = match kind {
             Tombstone::Transient => TRANSIENT,
@@ -257,7 +257,7 @@ impl Header {
         (self.key_bytes % ITEM).into()
     }
 
-    /// The same header for a value of another length.
+    /// A copy of the header for a value of another length.
     pub(super) fn with_value_bytes(self, value_bytes: usize) -> Self {
         if LENGTH_MAX < value_bytes {
             Self {

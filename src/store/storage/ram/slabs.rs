@@ -38,7 +38,7 @@ pub(super) struct Slabs {
     large: LargeValues,
     /// By page: no record there has an earlier version time. [`NEVER`] for a page without heads.
     pub(super) oldest: MinTree,
-    /// The same for the expiry of items.
+    /// By page: no item there expires earlier.
     pub(super) earliest_expiry: MinTree,
 }
 

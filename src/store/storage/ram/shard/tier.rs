@@ -83,8 +83,9 @@ pub(super) struct Weight {
     pinned_bytes: usize,
     /// The length of their log entries.
     log_bytes: usize,
-    /// Their quota and payload with `values=memory`.
+    /// The quota that the records would take with `values=memory`.
     plain_bytes: usize,
+    /// The payload that the records would have with `values=memory`.
     payload_bytes: usize,
     hot: usize,
     cold: usize,

@@ -19,7 +19,7 @@ fn evict(engine: &Ram, floor: u64) -> Vec<usize> {
     std::iter::from_fn(|| engine.drop_older(&mut 1, &|| floor)).collect()
 }
 
-/// The same for expired items.
+/// Drops the items that have expired by `now_ms`. Returns the victims of each visited page.
 fn expire(engine: &Ram, now_ms: u64) -> Vec<usize> {
     let visit = || {
         let mut expired = Vec::new();
