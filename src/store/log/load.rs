@@ -153,7 +153,7 @@ pub struct Loaded {
     /// Where the newest segment ends.
     pub(super) end: usize,
     /// The header of the last batch.
-    pub(super) said: BatchHead,
+    pub(super) last_batch: BatchHead,
     pub(super) epochs: Vec<Epoch>,
     /// The offset and contents of the newest segment's last pages, which may not have been fsynced.
     pub(super) tail: (usize, Vec<u8>),
@@ -166,7 +166,7 @@ impl Loaded {
     /// Whether the log may have lost entries. The result persists across restarts until [`Log::note_repaired`] is called.
     #[must_use]
     pub fn integrity(&self) -> Integrity {
-        self.said.integrity.max(if self.is_torn { Integrity::TornTail } else { Integrity::Whole })
+        self.last_batch.integrity.max(if self.is_torn { Integrity::TornTail } else { Integrity::Whole })
     }
 
     /// The version times between which a salvaged log has lost entries.
@@ -186,7 +186,7 @@ impl Loaded {
     /// The latest time of any version.
     #[must_use]
     pub fn latest(&self) -> u64 {
-        self.said.latest
+        self.last_batch.latest
     }
 
     /// The log's ID.
@@ -203,7 +203,7 @@ impl Loaded {
     /// The time of the last wipe-out.
     #[must_use]
     pub fn wiped_at(&self) -> u64 {
-        self.said.wiped_at
+        self.last_batch.wiped_at
     }
 }
 
@@ -285,25 +285,25 @@ pub fn load_windows(
     replay: &mut impl Replay,
 ) -> Result<Option<Loaded>, Damage> {
     let Some(mut catalogue) = Catalogue::read(slots)? else { return Ok(None) };
-    let Some((newest, said, end)) = catalogue.find_newest(slots)? else { return Ok(None) };
+    let Some((newest, last_batch, end)) = catalogue.find_newest(slots)? else { return Ok(None) };
     let geometry = slots.geometry();
-    let segments = catalogue.chain(said.first, newest.head.segment)?;
+    let segments = catalogue.chain(last_batch.first, newest.head.segment)?;
     let is_free = |slot: &u32| !segments.contains(slot) && !catalogue.begun.contains(slot);
     let free = (0..slots.count()).filter(is_free);
     let mut loaded = Loaded {
         generation: catalogue.generation,
         newest: newest.head,
-        first: said.first,
+        first: last_batch.first,
         free: free.chain(catalogue.begun.iter().copied()).collect(),
         // If the newest segment announces a successor, that successor must keep its header.
-        stale: catalogue.begun[..catalogue.begun.len() - usize::from(said.is_last)].to_vec(),
+        stale: catalogue.begun[..catalogue.begun.len() - usize::from(last_batch.is_last)].to_vec(),
         made: slots.count(),
         end,
-        said,
+        last_batch,
         epochs: Vec::new(),
         filled: Vec::new(),
         tail: (end, Vec::new()),
-        is_torn: !said.is_last && said.is_followed_in(geometry, newest.head.segment, &newest.bytes.0[end..]),
+        is_torn: !last_batch.is_last && last_batch.is_followed_in(geometry, newest.head.segment, &newest.bytes.0[end..]),
         gaps: Gaps::default(),
         segments,
     };
@@ -332,16 +332,16 @@ pub fn load_windows(
     }
     apply_segment(&newest, log, &mut loaded, replay)?;
     // Nothing was written to a segment before all earlier ones were durable.
-    let durable = said.durable.saturating_sub(newest.position(0)) as usize;
+    let durable = last_batch.durable.saturating_sub(newest.position(0)) as usize;
     loaded.tail = (durable, newest.bytes.0[durable..end].to_vec());
     if loaded.is_torn && end < geometry.segment_bytes() {
         // The writer zeroes the torn pages. This one remains as evidence until a batch that records it takes its place.
-        let mut evidence = said.empty_batch(head.place(geometry, end));
+        let mut evidence = last_batch.empty_batch(head.place(geometry, end));
         evidence[0] ^= 1;
         loaded.tail.1.extend(evidence);
-    } else if let Some(&next) = catalogue.begun.last().filter(|_| said.is_last) {
+    } else if let Some(&next) = catalogue.begun.last().filter(|_| last_batch.is_last) {
         let next = read_segment(slots, (next, Head { segment: head.segment + 1, ..head }), newest.bytes)?;
-        loaded.is_torn = said.is_followed_in(geometry, next.head.segment, &next.bytes.0[PAGE_BYTES..]);
+        loaded.is_torn = last_batch.is_followed_in(geometry, next.head.segment, &next.bytes.0[PAGE_BYTES..]);
     }
     Ok(Some(loaded))
 }
@@ -368,9 +368,9 @@ pub fn read_newest_entry(
     apply: &mut dyn FnMut(&Entry<'_>),
 ) -> Result<Option<u64>, Damage> {
     let Some(mut catalogue) = Catalogue::read(slots)? else { return Ok(None) };
-    let Some((mut segment, said, _)) = catalogue.find_newest(slots)? else { return Ok(None) };
+    let Some((mut segment, last_batch, _)) = catalogue.find_newest(slots)? else { return Ok(None) };
     let last_segment = segment.head.segment;
-    catalogue.chain(said.first, last_segment)?;
+    catalogue.chain(last_batch.first, last_segment)?;
     loop {
         let mut newest = None;
         let mut batches = segment.batches();
@@ -384,7 +384,7 @@ pub fn read_newest_entry(
         if segment.head.segment < last_segment && !batches.is_over {
             return Err(Damage::Lost { slot: segment.slot, at: batches.at });
         }
-        if newest.is_some() || segment.head.segment <= said.first {
+        if newest.is_some() || segment.head.segment <= last_batch.first {
             newest.iter().for_each(apply);
             return Ok(Some(segment.head.log));
         }
@@ -429,7 +429,7 @@ fn apply_segment(
     let mut batches = segment.batches();
     // The first segment may hold the end of a compacted epoch, which counts as the oldest that records can distinguish.
     loaded.filled.push(0);
-    let oldest = loaded.said.epoch.saturating_sub(EPOCHS_MAX - 3);
+    let oldest = loaded.last_batch.epoch.saturating_sub(EPOCHS_MAX - 3);
     for (at, head, mut entries) in &mut batches {
         let number = head.epoch.max(oldest);
         let is_in_order = loaded.epochs.last().is_none_or(|last| last.number <= number);
@@ -543,16 +543,16 @@ impl Catalogue {
             if segment.has_lost(end) {
                 return Err(Damage::Lost { slot, at: end });
             }
-            let Some((_, said, _)) = last else {
+            let Some((_, last_batch, _)) = last else {
                 self.begun.push(slot);
                 oldest_begun = Some(number);
                 continue;
             };
-            if said.is_last && oldest_begun != Some(number + 1) {
+            if last_batch.is_last && oldest_begun != Some(number + 1) {
                 return Err(self.missing(number + 1));
             }
             self.segments.insert(number, (slot, head));
-            return Ok(Some((segment, said, end)));
+            return Ok(Some((segment, last_batch, end)));
         }
         // Only the first segment of a log is begun while no other one holds anything.
         match oldest_begun {

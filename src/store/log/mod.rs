@@ -74,7 +74,7 @@ pub const EPOCHS_MAX: u64 = 64;
 const COMMIT_QUEUE_SHARE: usize = 4;
 
 /// The value of `Log::replayed` once replay has finished.
-const IS_READ: u64 = u64::MAX;
+const REPLAY_DONE: u64 = u64::MAX;
 
 /// Which writes wait because compaction needs the remaining disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub struct Log {
     pins: pins::Pins,
     partitions_log2: u8,
     buffer: Buffer,
-    /// During replay, the epoch of the entries being replayed, which are not logged again; [`IS_READ`] afterwards.
+    /// During replay, the epoch of the entries being replayed, which are not logged again; [`REPLAY_DONE`] afterwards.
     replayed: AtomicU64,
     /// Entries that wait for the disk may take this much memory; client writes are refused from half of it on.
     buffer_bytes_max: usize,
@@ -311,7 +311,7 @@ impl Log {
     #[inline]
     fn push(&self, source: Source, entry: &Entry<'_>) -> u64 {
         match self.replayed.load(Ordering::Acquire) {
-            IS_READ => self.buffer.append(source, entry),
+            REPLAY_DONE => self.buffer.append(source, entry),
             epoch => epoch,
         }
     }
@@ -480,7 +480,7 @@ impl Log {
     fn open(&self, epoch: u64, latest: u64, wiped_at: u64) {
         self.buffer.change_epoch(|_| epoch);
         self.buffer.raise_times(latest, wiped_at);
-        self.replayed.store(IS_READ, Ordering::Release);
+        self.replayed.store(REPLAY_DONE, Ordering::Release);
     }
 
     /// Starts a new epoch for later entries, and returns its number.

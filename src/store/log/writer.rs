@@ -35,7 +35,7 @@ const SPARE_SHARE: usize = 8;
 /// How many bytes one write zeroes when the rest of a segment is cleared at startup.
 const CLEARED_BYTES: usize = 512 << 10;
 /// The retry interval for creating a slot on a full disk.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const MAKE_SLOT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// One I/O operation for the disk thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,7 +165,7 @@ pub struct Writer {
     /// Whether the newest segment already ends with a batch that announces a successor.
     is_followed: bool,
     /// The header of the last batch.
-    said: BatchHead,
+    last_batch: BatchHead,
     /// How much of the log is written, as [`Log::end`] counts.
     written: u64,
     unsynced_since: Option<Instant>,
@@ -185,7 +185,7 @@ pub struct Writer {
     leaving: Vec<u32>,
     /// The log counts as compacted once more when this segment is freed.
     compaction_end: Option<u64>,
-    standing_bytes: usize,
+    live_entry_bytes: usize,
     /// The segments up to this number are compacted however short the log is.
     rewritten: u64,
     /// Set for `values=disk`.
@@ -226,7 +226,7 @@ impl Writer {
         // The previous process's clock may have been ahead.
         epochs.iter_mut().for_each(|epoch| epoch.begun_at = epoch.begun_at.min(now));
         let epoch = epochs.back().map_or(1, |last| last.number);
-        log.open(epoch, loaded.said.latest, loaded.said.wiped_at);
+        log.open(epoch, loaded.last_batch.latest, loaded.last_batch.wiped_at);
         let (at, bytes) = loaded.tail;
         let slot = *loaded.segments.last().expect("there is a newest segment");
         Self {
@@ -234,7 +234,7 @@ impl Writer {
             repair: repair::Repair::after(integrity),
             tail_end: at + bytes.len(),
             tail: (!bytes.is_empty()).then_some(Task::Write { slot, at, bytes }),
-            closed_at: vec![Instant::from_nanos(loaded.said.latest).min(now); loaded.segments.len() - 1]
+            closed_at: vec![Instant::from_nanos(loaded.last_batch.latest).min(now); loaded.segments.len() - 1]
                 .into(),
             segments: loaded.segments.into(),
             filled: loaded.filled.into(),
@@ -242,8 +242,8 @@ impl Writer {
             free: loaded.free,
             made: loaded.made,
             at: loaded.end,
-            is_followed: loaded.said.is_last,
-            said: BatchHead { integrity, is_gap: false, ..loaded.said },
+            is_followed: loaded.last_batch.is_last,
+            last_batch: BatchHead { integrity, is_gap: false, ..loaded.last_batch },
             epochs,
             begun_by: loaded.newest.generation,
             // The clock may have been set back.
@@ -275,7 +275,7 @@ impl Writer {
             tail: None,
             tail_end: 0,
             is_followed: false,
-            said: BatchHead::default(),
+            last_batch: BatchHead::default(),
             written: 0,
             unsynced_since: None,
             group_end: 0,
@@ -286,7 +286,7 @@ impl Writer {
             release: None,
             leaving: Vec::new(),
             compaction_end: None,
-            standing_bytes: 0,
+            live_entry_bytes: 0,
             rewritten: 0,
             refused_at: None,
             retry: retry::Retry::default(),
@@ -324,7 +324,7 @@ impl Writer {
 
     /// Records the size of the log's live entries.
     pub fn note_standing(&mut self, bytes: usize) {
-        self.standing_bytes = bytes;
+        self.live_entry_bytes = bytes;
     }
 
     /// Requests a final batch, which records that all earlier ones are fsynced. Recovery can then tell damage from a
@@ -470,7 +470,7 @@ impl Writer {
         self.filled.iter_mut().last().into_iter().for_each(|filled| *filled += written);
         let integrity = self.integrity(log);
         let head =
-            BatchHead { first: self.first, epoch, latest, wiped_at, integrity, is_last: false, ..self.said };
+            BatchHead { first: self.first, epoch, latest, wiped_at, integrity, is_last: false, ..self.last_batch };
         self.push_batch(head, bytes, Then::Written(written));
         self.at = end;
         self.unsynced_since.get_or_insert(now);
@@ -480,7 +480,7 @@ impl Writer {
         let position = self.geometry.position(self.newest(), self.at);
         let slot = *self.segments.back().expect("there is a segment");
         head.complete(Place { log: self.log, generation: self.begun_by, position }, &mut bytes);
-        self.said = head;
+        self.last_batch = head;
         self.tasks.push_back((Task::Write { slot, at: self.at, bytes }, then));
     }
 
@@ -527,7 +527,7 @@ impl Writer {
         };
         self.tasks.push_back((Task::Sync { slot }, Then::Nothing));
         if !self.is_followed {
-            let head = BatchHead { is_last: true, ..self.said };
+            let head = BatchHead { is_last: true, ..self.last_batch };
             self.push_batch(head, vec![0; BATCH_HEAD_BYTES], Then::Nothing);
         }
         let last = if inject!(self, segments_do_not_wait) { slot } else { old };
@@ -535,7 +535,7 @@ impl Writer {
     }
 
     fn make_slot(&mut self, now: Instant) {
-        if self.refused_at.is_none_or(|at| ASK_AGAIN <= now.since(at)) {
+        if self.refused_at.is_none_or(|at| MAKE_SLOT_RETRY_AFTER <= now.since(at)) {
             self.tasks.push_back((Task::Make { slot: self.made }, Then::Made(self.made)));
         }
     }
@@ -561,7 +561,7 @@ impl Writer {
         self.unsynced_since = None;
         self.free.append(&mut self.leaving);
         self.publish_extent(log);
-        self.said.durable = self.geometry.position(self.newest(), self.at);
+        self.last_batch.durable = self.geometry.position(self.newest(), self.at);
         log.note_durable(self.written);
     }
 
@@ -570,7 +570,7 @@ impl Writer {
         let newest = self.newest();
         let begun = self.epochs.back().map_or(newest, |last| last.segment);
         let bytes = newest.saturating_sub(begun) as usize * self.segment_bytes();
-        let is_long = 0 < bytes && self.standing_bytes / EPOCH_SHARE <= bytes;
+        let is_long = 0 < bytes && self.live_entry_bytes / EPOCH_SHARE <= bytes;
         if (is_long || begun <= self.rewritten || self.has_damage_from(begun)) && may_begin(&self.epochs) {
             self.epochs.push_back(Epoch { number: log.begin_epoch(), segment: newest, begun_at: now });
         }
@@ -585,21 +585,21 @@ impl Writer {
     /// Whether compaction must not wait for other writers: the log is far too long, or has damage.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
-        let bytes_max = self.geometry.log_bytes_min() + (LOG_SHARE + 1) * self.standing_bytes;
+        let bytes_max = self.geometry.log_bytes_min() + (LOG_SHARE + 1) * self.live_entry_bytes;
         bytes_max < self.segments.len() * self.segment_bytes() || self.must_pass_damage()
     }
 
     fn due_epoch(&self, now: Instant, may_be_early: bool) -> Option<u64> {
         let (log_bytes, limit) = (
             self.segments.len() * self.segment_bytes(),
-            self.geometry.log_bytes_min().max(LOG_SHARE * self.standing_bytes),
+            self.geometry.log_bytes_min().max(LOG_SHARE * self.live_entry_bytes),
         );
         // On a full disk, less garbage justifies compaction, but there must be some.
-        let waste = self.filled.iter().sum::<usize>().saturating_sub(self.standing_bytes);
+        let waste = self.filled.iter().sum::<usize>().saturating_sub(self.live_entry_bytes);
         // Restarts can leave partly filled segments, so an excess of segments counts as waste too.
-        let segments = 2 + (self.standing_bytes + self.standing_bytes / 8).div_ceil(self.segment_bytes());
+        let segments = 2 + (self.live_entry_bytes + self.live_entry_bytes / 8).div_ceil(self.segment_bytes());
         let has_waste =
-            self.segment_bytes() + self.standing_bytes / 16 < waste || segments < self.segments.len();
+            self.segment_bytes() + self.live_entry_bytes / 16 < waste || segments < self.segments.len();
         let is_long = limit < log_bytes
             || (self.refused_at.is_some() && has_waste)
             || (self.is_starved() && !self.is_releasing());

@@ -45,7 +45,7 @@ impl Writer {
     /// The free slots that compaction needs to copy an epoch: the oldest one, or one of the target size if that is
     /// larger. In a log that has only grown, the oldest epoch is the shortest.
     pub(super) fn slots_for_an_epoch(&self) -> usize {
-        let longest = self.standing_bytes / EPOCH_SHARE / self.segment_bytes();
+        let longest = self.live_entry_bytes / EPOCH_SHARE / self.segment_bytes();
         self.oldest_segments().max(if inject!(self, full_logs_keep_no_room) { 0 } else { longest })
     }
 
@@ -77,7 +77,7 @@ impl Writer {
             return;
         }
         let used_bytes = self.segments.len().saturating_sub(1) * self.segment_bytes() + self.at;
-        let garbage_bytes = used_bytes.saturating_sub(self.standing_bytes);
+        let garbage_bytes = used_bytes.saturating_sub(self.live_entry_bytes);
         let has_ended = self.passes.until.take_if(|until| *until <= self.first).is_some();
         if has_ended || garbage_bytes < self.passes.garbage_bytes {
             self.passes.garbage_bytes = garbage_bytes;
@@ -92,7 +92,7 @@ impl Writer {
     /// Whether overwrites with longer values must be refused, because they would take the disk space that compaction
     /// needs. Never in strict mode: a chain member cannot refuse a write, so the chain's head stops the growth.
     pub(super) fn is_exhausted(&self) -> bool {
-        let live = self.standing_bytes;
+        let live = self.live_entry_bytes;
         let reserve = match self.space {
             Some(space) => space.reserve_slots(self.made as usize) * self.segment_bytes(),
             None => live / EPOCH_SHARE + live / PADDING_SHARE + OPEN_SEGMENTS * self.segment_bytes(),
@@ -133,7 +133,7 @@ impl Writer {
     }
 
     fn has_room_for_a_copy(&self) -> bool {
-        let copy_bytes = (self.oldest_segments() * self.segment_bytes()).min(self.standing_bytes);
+        let copy_bytes = (self.oldest_segments() * self.segment_bytes()).min(self.live_entry_bytes);
         copy_bytes + self.segment_bytes() / MARGIN_SHARE
             < (self.free.len() + 1) * self.segment_bytes() - self.at
     }

@@ -106,7 +106,7 @@ impl Writer {
     }
 
     fn has_garbage(&self) -> bool {
-        let live = self.standing_bytes;
+        let live = self.live_entry_bytes;
         let is_padded = 2 + (live + live / 8).div_ceil(self.segment_bytes()) < self.segments.len();
         is_padded || live + live / GARBAGE_SHARE + self.segment_bytes() / 2 < self.filled.iter().sum()
     }
@@ -114,7 +114,7 @@ impl Writer {
     /// The length at which compaction starts. It leaves room for the writes that arrive while it copies a long run of
     /// live records.
     fn bytes_max(&self, space: &Space) -> usize {
-        let live = self.standing_bytes;
+        let live = self.live_entry_bytes;
         let usable = space.usable_slots().map_or(usize::MAX / 4, |slots| slots * self.segment_bytes());
         let within_limit =
             live + (usable.saturating_sub(live) / 4 * 3).max(live / 8 + 2 * self.segment_bytes());

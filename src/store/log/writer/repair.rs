@@ -3,7 +3,7 @@
 //! Invariant: a damaged file is replaced only after its segment has left the log, so a process that starts before then finds
 //! the damage too.
 
-use super::{ASK_AGAIN, Log, Task, Then, Writer, may_begin};
+use super::{MAKE_SLOT_RETRY_AFTER, Log, Task, Then, Writer, may_begin};
 use crate::log::Integrity;
 use crate::log::format::{PAGE_BYTES, RECREATED_MAGIC};
 use crate::time::Instant;
@@ -60,13 +60,13 @@ impl Writer {
 
     /// Whether a batch must be written to withdraw the mark of a salvaged log.
     pub(super) fn has_outdated_mark(&self, log: &Log) -> bool {
-        self.said.integrity == Integrity::Salvaged && self.integrity(log) != Integrity::Salvaged
+        self.last_batch.integrity == Integrity::Salvaged && self.integrity(log) != Integrity::Salvaged
     }
 
     /// Whether compaction has yet to free a damaged segment, and the disk has room for that.
     pub(super) fn must_pass_damage(&self) -> bool {
         let has_room = || {
-            let moved_bytes = self.standing_bytes.min(self.oldest_segments() * self.segment_bytes());
+            let moved_bytes = self.live_entry_bytes.min(self.oldest_segments() * self.segment_bytes());
             moved_bytes + moved_bytes / PADDING_SHARE + self.at < (self.free.len() + 1) * self.segment_bytes()
         };
         self.has_damage_from(self.first) && (self.refused_at.is_none() || has_room())
@@ -89,7 +89,7 @@ impl Writer {
         }
         let freed = self.free.iter().find(|slot| self.repair.slots.contains(slot));
         if let Some(&slot) = freed.filter(|_| self.repair.recreate_at <= now) {
-            self.repair.recreate_at = now + ASK_AGAIN;
+            self.repair.recreate_at = now + MAKE_SLOT_RETRY_AFTER;
             self.tasks.push_back((Task::Make { slot }, Then::Recreated(slot)));
             return true;
         }
@@ -134,7 +134,7 @@ impl Writer {
 
     /// After an fsync, tells the other threads what the log consists of.
     pub(super) fn publish_extent(&self, log: &Log) {
-        let integrity = self.said.integrity.max(self.integrity(log));
+        let integrity = self.last_batch.integrity.max(self.integrity(log));
         log.is_salvaged.store(integrity == Integrity::Salvaged, Ordering::Release);
         let extent = &mut *log.extent.lock();
         let freed = extent.slots.len().min((self.first - extent.first) as usize);
