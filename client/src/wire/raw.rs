@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The commands with a key, or something in its place, whose successful replies carry a value.
-const VALUED_COMMANDS: [u32; 5] =
+const COMMANDS_WITH_REPLY_VALUE: [u32; 5] =
     [2, PUT_WITH_CONTEXT_COMMAND, GET_SIBLINGS_COMMAND, LOCATE_COMMAND, GET_PLACEMENT_COMMAND];
 
 /// Decodes a raw request.
@@ -219,7 +219,7 @@ pub fn decode_response(command: u32, datagram: &[u8]) -> Result<Response<'_>, Re
             response.value =
                 Some(Value { bytes: long_value(rest).ok_or(ResponseError::Malformed)?, version: 0 });
         }
-        None if !VALUED_COMMANDS.contains(&command) => {}
+        None if !COMMANDS_WITH_REPLY_VALUE.contains(&command) => {}
         _ => {
             let bytes = bytes().ok_or(ResponseError::Malformed)?;
             response.value = Some(Value { bytes, version: 0 });
