@@ -1,4 +1,4 @@
-//! The language in which a network is changed while it runs, one command a line.
+//! The commands that change a running network, one per line.
 //!
 //! ```text
 //! partition A with B       nothing passes between A and B; '*' is all others; also 'partition A|B'
@@ -26,31 +26,31 @@ use std::fmt;
 /// One command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Control {
-    /// Nothing passes between the two.
+    /// Drops all packets between the two sets, in both directions.
     Partition(EndpointSet, EndpointSet),
-    /// Nothing passes from the first to the second.
+    /// Drops all packets from the first set to the second.
     Oneway(EndpointSet, EndpointSet),
-    /// Nothing passes between these and all others.
+    /// Drops all packets between the set and the endpoints outside it.
     Isolate(EndpointSet),
-    /// Joins all that was cut.
+    /// Restores all cut links.
     Heal,
-    /// Changes links.
+    /// Changes the settings of the links from the first set to the second.
     Set(EndpointSet, EndpointSet, Change),
-    /// Changes all links to and from these.
+    /// Changes the settings of all links to and from the set.
     Bad(EndpointSet, Change),
-    /// What each of these may send or receive, in bits a second; `None` is no limit.
+    /// Limits each endpoint's total send or receive rate, in bits per second. `None` removes the limit.
     Limit(Vec<Endpoint>, Vec<(Way, Option<u64>)>),
     /// Multiplies all delays.
     ScaleRtt(f64),
-    /// These stand still.
+    /// Pauses the endpoints.
     Pause(Vec<Endpoint>),
-    /// These go on.
+    /// Resumes paused endpoints.
     Resume(Vec<Endpoint>),
-    /// These are gone.
+    /// Crashes the endpoints.
     Crash(Vec<Endpoint>),
-    /// These are there again.
+    /// Restarts crashed endpoints.
     Start(Vec<Endpoint>),
-    /// Undoes all changes of links.
+    /// Undoes all `set`, `bad`, `limit` and `scale` commands.
     Reset,
 }
 
@@ -58,10 +58,10 @@ const COMMANDS: &str = "partition A with B, oneway A to B, isolate A, heal, set 
      scale rtt FACTOR, pause A, resume A, crash A, start A, reset";
 
 impl Control {
-    /// Reads a command about those on the roster.
+    /// Parses a command, resolving its endpoint names against `roster`.
     ///
     /// # Errors
-    /// The word that is wrong, and what is allowed.
+    /// Invalid syntax or value. The message names the offending word and the allowed values.
     pub fn parse(text: &str, roster: &Roster) -> Result<Self, Error> {
         let text = text.trim();
         let (command, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
@@ -91,7 +91,7 @@ impl Control {
         read.map_err(|error| error.at(command))
     }
 
-    /// Whether packets that wait before a limited rate may leave at another time after this.
+    /// Whether the command can change a rate limit, and thus the departure time of queued packets.
     #[must_use]
     pub fn may_change_rates(&self) -> bool {
         match self {
@@ -103,7 +103,7 @@ impl Control {
         }
     }
 
-    /// Does it to a network.
+    /// Applies the command to `network`.
     ///
     /// # Errors
     /// Too many changes are in force.
@@ -160,8 +160,8 @@ impl fmt::Display for Control {
     }
 }
 
-/// Two groups with a word between them, or with a sign, which a shell would take for its own. `*` on one side means all
-/// ends that are not on the other.
+/// Parses two disjoint endpoint sets, separated by `word` or by `sign`, which needs quoting in a shell. `*` on one side
+/// means all endpoints that are not on the other.
 fn two_sides(
     text: &str,
     [word, sign]: [&str; 2],

@@ -1,10 +1,10 @@
-//! What becomes of a packet between two places: a wide-area network as a pure library.
+//! A model of wide-area network links, as a library without I/O.
 //!
-//! A packet goes in with the time and its two ends, and out come the moments at which it arrives, or the
-//! cause of its loss ([`Network::send`]). Every directed pair of ends is a link with [`Settings`] and random
-//! numbers of its own, which follow from the seed and the ends alone: a new node changes nothing between the
-//! old ones. [`Control`] is the language in which links are changed while a run goes on, [`Scenario`] the file that
-//! holds a whole run, [`presets`] are networks to start from; [`sites`] has the measured round-trip times.
+//! [`Network::send`] takes a packet, its endpoints and the time, and returns its arrival times or the cause of its
+//! loss. Each ordered pair of endpoints is a link with its own [`Settings`] and RNG. The RNG depends only on the seed
+//! and the two endpoints, so adding a node does not affect existing links. [`Control`] commands change links during a
+//! run, a [`Scenario`] file describes a whole run, [`presets`] has predefined networks, and [`sites`] has the measured
+//! RTTs.
 //!
 //! The simulator, the emulator and the loopback proxy drive this same code, each with a clock of its own.
 //! Deliberately not here: clocks, sockets, threads, and what is inside a packet.

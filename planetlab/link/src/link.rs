@@ -1,8 +1,8 @@
-//! One direction of a link: its random numbers, its memory, its queue.
+//! The state of one direction of a link: its RNG, loss state and queue.
 //!
-//! A packet takes one number from the link's sequence, whatever becomes of it, and draws everything else from a
-//! sequence that begins with that number. So a setting that makes one packet draw more does not shift what the
-//! next ones draw, and runs that differ in one knob stay comparable.
+//! Each packet takes exactly one number from the link's RNG and seeds its own RNG with it. A setting that needs more
+//! random numbers per packet therefore does not affect later packets, and runs that differ in one setting stay
+//! comparable.
 
 use crate::network::Counts;
 use crate::rng::Rng;
@@ -10,24 +10,24 @@ use crate::roster::Endpoint;
 use crate::settings::{Jitter, Loss, Settings};
 use std::time::Duration;
 
-/// The offset of a link changes from one random value to the next within this time.
+/// The time in which a link's delay drift moves from one random value to the next.
 const DRIFT_PERIOD: Duration = Duration::from_secs(60);
-/// Datagrams whose fragments may come mixed.
+/// The number of fragmented datagrams that a link tracks at once, since their fragments may interleave.
 const GROUPS: usize = 4;
-/// Fragments later than this are of another datagram with the same number.
+/// A fragment that comes this long after the first belongs to another datagram that reuses the IP id.
 const GROUP_WITHIN: Duration = Duration::from_secs(1);
 
-/// A limited rate and the queue before it: what is sent leaves when all before it has left.
+/// A rate limiter with a FIFO queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shaper {
     free_at: Duration,
-    /// The rate by which the above was computed.
+    /// The rate, in bits per second, from which `free_at` was computed.
     rate: Option<u64>,
 }
 
 impl Shaper {
-    /// When a packet that comes now will have left the queue; `None` when there is no room for it. There always is for
-    /// one packet.
+    /// Enqueues a packet and returns its departure time, or `None` if the queue is full. An empty queue accepts any
+    /// packet.
     pub(crate) fn pass(
         &mut self,
         now: Duration,
@@ -47,7 +47,7 @@ impl Shaper {
         Some(self.free_at)
     }
 
-    /// Waiting packets leave at the present rate, not at the one at which they came.
+    /// Switches to `rate`, and rescales the backlog so that it drains at the new rate.
     fn adopt(&mut self, now: Duration, rate: Option<u64>) {
         if self.rate == rate {
             return;
@@ -62,12 +62,12 @@ impl Shaper {
     }
 }
 
-/// What all fragments of a datagram have in common.
+/// The random delays of a datagram, which all its fragments share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Draw {
-    /// Beyond the delay.
+    /// Added to the link's base delay.
     pub(crate) jitter: Duration,
-    /// Held back by this.
+    /// The extra delay of a datagram that was chosen for reordering.
     pub(crate) held: Option<Duration>,
 }
 
@@ -77,11 +77,11 @@ pub(crate) struct Link {
     rng: Rng,
     pub(crate) settings: Settings,
     pub(crate) is_cut: bool,
-    /// Of the rules by which the two above were found.
+    /// The revision of the rules from which `settings` and `is_cut` were computed.
     pub(crate) revision: u64,
     pub(crate) counts: Counts,
     pub(crate) shaper: Shaper,
-    /// When the last packet left the queue and when it arrives, if the next one has to stay behind it.
+    /// The departure and arrival times of the latest in-order packet, which the next one must not overtake.
     last: Option<(Duration, Duration)>,
     is_bad: bool,
     groups: [Option<(u64, Duration, Draw)>; GROUPS],
@@ -106,8 +106,8 @@ impl Link {
         }
     }
 
-    /// From now on the link is like this. With another delay it is another path: packets sent now do not wait for those
-    /// that are still on the old one.
+    /// Replaces the link's settings. A new delay, jitter or drift counts as a route change, so later packets may
+    /// overtake those in flight.
     pub(crate) fn adopt(&mut self, settings: Settings) {
         let times = |settings: &Settings| (settings.delay, settings.jitter, settings.drift);
         if times(&self.settings) != times(&settings) {
@@ -116,12 +116,12 @@ impl Link {
         self.settings = settings;
     }
 
-    /// The random numbers of one more packet.
+    /// Returns a fresh RNG for the next packet.
     pub(crate) fn dice_of_packet(&mut self) -> Rng {
         Rng::new(self.rng.roll())
     }
 
-    /// Whether chance takes the next packet.
+    /// Advances the loss model, and returns whether it drops the next packet.
     pub(crate) fn loses(&mut self, rng: &mut Rng) -> bool {
         match self.settings.loss {
             Loss::Each(chance) => rng.chance(chance),
@@ -133,7 +133,7 @@ impl Link {
         }
     }
 
-    /// What is drawn for a datagram, or was drawn for its first fragment.
+    /// Draws a datagram's random delays. Later fragments of `group` reuse those of the first.
     pub(crate) fn draw(&mut self, now: Duration, group: Option<u64>, rng: &mut Rng) -> Draw {
         let known = self
             .groups
@@ -165,23 +165,23 @@ impl Link {
         }
     }
 
-    /// A normal number that goes from one random value to the next within `period`. It follows from the seed and the
-    /// time alone, so packets do not change it.
+    /// A standard normal value that moves from one random sample to the next every `period`. It depends only on the
+    /// seed and the time, not on the traffic.
     fn wander(&self, now: Duration, period: Duration) -> f64 {
         let (now, period) = (now.as_nanos(), period.as_nanos().max(1));
         let at = |number: u128| normal(&mut Rng::of_part(self.seed, "jitter", number as u64));
         let part = (now % period) as f64 / period as f64;
-        // The sum of two normal numbers is as wide as this root; divided by it, it is as wide as each of them.
+        // The standard deviation of the weighted sum below. Dividing by it restores unit variance.
         let width = ((1.0 - part) * (1.0 - part) + part * part).sqrt();
         (at(now / period) * (1.0 - part) + at(now / period + 1) * part) / width
     }
 
-    /// The offset at a moment: it follows from the seed and the time alone, so packets do not change it.
+    /// The slowly varying extra delay at `now`. It depends only on the seed and the time, not on the traffic.
     pub(crate) fn drift(&self, now: Duration) -> Duration {
         if self.settings.drift.is_zero() {
             return Duration::ZERO;
         }
-        /// One in twenty normal numbers is above it.
+        /// The 95th percentile of the standard normal distribution.
         const ONE_IN_TWENTY: f64 = 1.645;
         let at = |period: u64| {
             let share = normal(&mut Rng::of_part(self.seed, "drift", period)) / ONE_IN_TWENTY;
@@ -192,10 +192,10 @@ impl Link {
         at(period).mul_f64((1.0 - part).max(0.0)) + at(period + 1).mul_f64(part.max(0.0))
     }
 
-    /// When a packet arrives that left the queue at `left_at` and then takes this long: behind the one before it,
-    /// unless it is held back.
+    /// The arrival time of a packet that left the queue at `left_at` and travels for `takes`. Packets arrive in order,
+    /// except that later ones may overtake a `held` one.
     pub(crate) fn arrival(&mut self, left_at: Duration, takes: Duration, held: Option<Duration>) -> Duration {
-        // A packet that leaves after this one was queued at a lower rate, and is overtaken.
+        // If the previous packet departs later, it was queued at a lower rate, and this one may overtake it.
         let before = self.last.filter(|(left_before, _)| *left_before <= left_at);
         let earliest = before.map_or(Duration::ZERO, |(_, at)| at + Duration::from_nanos(1));
         let at = earliest.max(left_at + takes);
@@ -209,19 +209,20 @@ impl Link {
     }
 }
 
-/// A normal number, as the sum of twelve even ones: no logarithm and no sine, which differ from machine to machine.
+/// Approximates a standard normal sample by summing twelve uniform ones. This avoids `ln` and `sin`, whose results
+/// differ between platforms.
 fn normal(rng: &mut Rng) -> f64 {
     const BITS: u32 = 53;
     let sum: u64 = (0..12).map(|_| rng.roll() >> (64 - BITS + 4)).sum();
     sum as f64 / (1u64 << (BITS - 4)) as f64 - 6.0
 }
 
-/// The share of all normal numbers that is below this one, to a few parts in ten thousand (Page 1977).
+/// The standard normal CDF, accurate to a few parts in ten thousand (Page 1977).
 fn share_below(number: f64) -> f64 {
     1.0 / (1.0 + exp(-number * (1.5976 + 0.070_566 * number * number)))
 }
 
-/// e to this power, by arithmetic that is the same on every machine.
+/// Approximates the exponential function with basic arithmetic, so that all platforms get the same result.
 fn exp(power: f64) -> f64 {
     const HALVINGS: u32 = 10;
     let small = power.clamp(-700.0, 700.0) / f64::from(1u32 << HALVINGS);

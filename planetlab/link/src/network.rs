@@ -1,12 +1,12 @@
-//! All links, and what becomes of a packet on them.
+//! The network model: all links, and the path of a packet through them.
 //!
-//! A packet passes what limits the rate (of its sender, of the link, of its recipient), then chance and cuts, then
-//! time.
+//! A packet is checked against cuts, passes the rate limits of its sender, link and recipient, and is then subject to
+//! random loss and delay.
 //!
-//! All limits of rate are applied at the moment of sending, and the longest wait counts. So averages and the bottleneck
-//! are right, but coincidences of packets from different distances are not modelled. When a link changes, packets on
-//! their way keep their time, and packets sent from then on may overtake them. Packets in a queue keep theirs only if
-//! the driver does not put them back ([`Network::empty_queues`]).
+//! All rate limits are applied at send time, and the longest wait counts. Averages and the bottleneck are therefore
+//! right, but simultaneous arrivals from different distances are not modelled. When a link changes, packets in flight
+//! keep their arrival time and may be overtaken. Queued packets keep theirs too, unless the caller requeues them
+//! ([`Network::empty_queues`]).
 
 use crate::error::Error;
 use crate::link::{Link, Shaper};
@@ -27,36 +27,36 @@ const UDP_HEADER_BYTES: usize = 8;
 pub struct Parcel {
     /// Its length, headers included.
     pub bytes: usize,
-    /// What the fragments of one datagram have in common (the id in the IP header), so that they share
-    /// one draw of jitter; `None` for a packet that is whole.
+    /// Identifies the datagram of a fragment (by its IP id), so that all fragments get the same jitter. `None` for an
+    /// unfragmented packet.
     pub group: Option<u64>,
 }
 
 /// One copy of a packet on its way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// When it has passed the queues before limited rates.
+    /// When the packet leaves the last rate limiter's queue.
     pub left_at: Duration,
     /// When it arrives, since the start of the run.
     pub at: Duration,
-    /// Which bit of it is wrong, counted from its first byte.
+    /// The index of the bit to flip, if the packet is corrupted.
     pub damaged_bit: Option<usize>,
 }
 
 /// Why a packet does not arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Loss by chance.
+    /// Random loss.
     Chance,
     /// The link is cut in this direction.
     Cut,
-    /// No room in the queue before a limited rate.
+    /// A rate limiter's queue is full.
     QueueFull,
     /// Longer than the MTU.
     TooLong,
-    /// One of its ends is paused.
+    /// The sender or the recipient is paused.
     Paused,
-    /// One of its ends has crashed.
+    /// The sender or the recipient has crashed.
     Down,
 }
 
@@ -79,12 +79,12 @@ impl Cause {
     }
 }
 
-/// What becomes of a packet.
+/// The result of sending a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It arrives, perhaps twice.
+    /// The packet arrives. The second delivery is a duplicate.
     Arrives(Delivery, Option<Delivery>),
-    /// It does not.
+    /// The packet is dropped.
     Lost(Cause),
 }
 
@@ -99,18 +99,18 @@ impl Outcome {
     }
 }
 
-/// What happened to packets (or datagrams, as they were sent), by number.
+/// Packet counters. A datagram given to [`Network::send_datagram`] counts once, even if it is fragmented.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Sent.
+    /// Packets sent, including lost ones.
     pub sent: u64,
     /// Lost, by cause, in the order of [`Cause::ALL`].
     lost: [u64; Cause::ALL.len()],
     /// Delivered twice.
     pub duplicated: u64,
-    /// Held back.
+    /// Packets delayed for reordering.
     pub reordered: u64,
-    /// Damaged.
+    /// Packets delivered with a flipped bit.
     pub corrupted: u64,
 }
 
@@ -127,7 +127,7 @@ impl Counts {
         self.lost.iter().sum()
     }
 
-    /// Both together.
+    /// Adds the counters of `other`.
     pub fn add(&mut self, other: &Self) {
         self.sent += other.sent;
         self.lost.iter_mut().zip(other.lost).for_each(|(sum, lost)| *sum += lost);
@@ -149,12 +149,12 @@ impl Counts {
     }
 }
 
-/// What an end sends, or what it receives.
+/// The direction of an endpoint's traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Sends.
+    /// Outgoing.
     Up,
-    /// Receives.
+    /// Incoming.
     Down,
 }
 
@@ -167,7 +167,7 @@ impl fmt::Display for Way {
     }
 }
 
-/// What is special about one end.
+/// An endpoint's faults and rate limits.
 #[derive(Clone, Debug, Default)]
 struct Node {
     is_paused: bool,
@@ -178,7 +178,7 @@ struct Node {
     down: Shaper,
 }
 
-/// All links.
+/// The state of all links and endpoints.
 #[derive(Debug)]
 pub struct Network {
     seed: u64,
@@ -196,18 +196,18 @@ impl Network {
         Self { seed, rules: Rules::new(base), links, nodes, counts }
     }
 
-    /// What a link is in this network before any change; for building one.
+    /// Sets the initial settings of one link, on top of which changes apply.
     pub fn lay(&mut self, from: Endpoint, to: Endpoint, settings: Settings) {
         self.rules.lay(from, to, settings);
     }
 
-    /// What all other links are before any change.
+    /// The initial settings of links that were not set up by [`Network::lay`].
     #[must_use]
     pub fn base(&self) -> Settings {
         self.rules.base()
     }
 
-    /// Changes what all other links are before any change.
+    /// Replaces the settings that [`Network::base`] returns.
     pub fn set_base(&mut self, base: Settings) {
         self.rules.set_base(base);
     }
@@ -218,8 +218,8 @@ impl Network {
         self.carry(now, (from, to), group, bytes, |_| Fragments::whole(bytes))
     }
 
-    /// Sends a UDP datagram with so many bytes in it, cut into as many packets as the MTU demands, all of which must
-    /// arrive. Whether it is doubled, held back or damaged is drawn once.
+    /// Sends a UDP datagram with `bytes` of payload, fragmented to fit the MTU. It is lost if any fragment is.
+    /// Duplication, reordering and corruption are decided once per datagram.
     pub fn send_datagram(&mut self, now: Duration, from: Endpoint, to: Endpoint, bytes: usize) -> Outcome {
         self.carry(now, (from, to), None, bytes, |mtu| Fragments::of(bytes, mtu))
     }
@@ -237,7 +237,7 @@ impl Network {
         rules.refresh(link, from, to);
         let fragments = fragments_at(link.settings.mtu);
         let mut rng = link.dice_of_packet();
-        // Chance is drawn on a cut link, too, so that a cut does not change what happens after it.
+        // The loss model advances on a cut link too, so that a cut does not change which packets are lost later.
         let is_lost = (0..fragments.count).fold(false, |lost, _| link.loses(&mut rng) || lost);
         let draw = link.draw(now, group, &mut rng);
         let left_at = match block(nodes, link, (from, to), fragments) {
@@ -258,8 +258,8 @@ impl Network {
         outcome
     }
 
-    /// Empties all queues. A driver that holds the waiting packets can put them back ([`Network::wait_again`]); they
-    /// then leave at the present rates, as from a real queue.
+    /// Empties all rate limiter queues. A caller that holds the queued packets can requeue them with
+    /// [`Network::wait_again`], so that they leave at the current rates, as from a real queue.
     pub fn empty_queues(&mut self) {
         self.links.values_mut().for_each(|link| link.shaper = Shaper::default());
         for node in self.nodes.values_mut() {
@@ -267,7 +267,7 @@ impl Network {
         }
     }
 
-    /// Puts an IP packet back into the queues, where there is room for it. Returns when it leaves them.
+    /// Requeues an IP packet, ignoring the queue size limit. Returns its new departure time.
     pub fn wait_again(&mut self, now: Duration, from: Endpoint, to: Endpoint, bytes: usize) -> Duration {
         let Self { seed, rules, links, nodes, .. } = self;
         let link = links.entry((from, to)).or_insert_with(|| Link::new(*seed, from, to));
@@ -276,7 +276,7 @@ impl Network {
         shape(nodes, link, (from, to), now, Fragments::whole(bytes), settings).unwrap_or(now)
     }
 
-    /// Changes links from some ends to some ends; later changes count over earlier ones.
+    /// Changes the settings of all links from `from` to `to`. Later changes override earlier ones.
     ///
     /// # Errors
     /// Too many changes are in force.
@@ -284,7 +284,7 @@ impl Network {
         self.rules.change(from, to, change)
     }
 
-    /// Multiplies all delays, compared to how they were before any such change.
+    /// Multiplies all base delays by `factor`, which replaces any earlier factor.
     pub fn scale_delays(&mut self, factor: f64) {
         self.rules.scale_delays(factor);
     }
@@ -295,34 +295,34 @@ impl Network {
         self.nodes.values_mut().for_each(|node| (node.up_rate, node.down_rate) = (None, None));
     }
 
-    /// Cuts the links from some ends to some others, in this direction. What is inside both groups stays whole.
+    /// Cuts all links from `from` to `to`, in that direction only. An endpoint can always reach itself.
     pub fn cut(&mut self, from: &EndpointSet, to: &EndpointSet) {
         self.rules.cut(from, to);
     }
 
-    /// Cuts both directions between some ends and some others.
+    /// Cuts all links between the two sets, in both directions.
     pub fn partition(&mut self, some: &EndpointSet, others: &EndpointSet) {
         self.cut(some, others);
         self.cut(others, some);
     }
 
-    /// Cuts some ends off from all others; among themselves they stay joined.
+    /// Cuts `ends` off from all other endpoints. Links within the set stay up.
     pub fn isolate(&mut self, ends: &EndpointSet) {
         self.partition(ends, &ends.others());
     }
 
-    /// Joins everything that was cut.
+    /// Restores all cut links.
     pub fn heal(&mut self) {
         self.rules.heal();
     }
 
-    /// Whether nothing passes in this direction.
+    /// Whether the link from `from` to `to` is cut.
     #[must_use]
     pub fn is_cut(&self, from: Endpoint, to: Endpoint) -> bool {
         self.rules.is_cut(from, to)
     }
 
-    /// Packets to and from this end are lost until it is resumed. (A driver of processes stops those instead.)
+    /// Drops the packets to and from `end` until it is resumed. The emulator stops real processes instead.
     pub fn pause(&mut self, end: Endpoint) {
         self.nodes.entry(end).or_default().is_paused = true;
     }
@@ -332,7 +332,7 @@ impl Network {
         self.nodes.entry(end).or_default().is_paused = false;
     }
 
-    /// Packets to and from this end are lost until it is started.
+    /// Drops the packets to and from `end` until it is restarted.
     pub fn crash(&mut self, end: Endpoint) {
         self.nodes.entry(end).or_default().is_down = true;
     }
@@ -343,7 +343,7 @@ impl Network {
         (node.is_down, node.is_paused) = (false, false);
     }
 
-    /// Limits what an end sends or receives in all, in bits a second. The queues are as long as those of the links.
+    /// Limits an endpoint's total send or receive rate, in bits per second. The queue size is that of each packet's link.
     pub fn limit(&mut self, end: Endpoint, way: Way, rate: Option<u64>) {
         let node = self.nodes.entry(end).or_default();
         match way {
@@ -352,7 +352,7 @@ impl Network {
         }
     }
 
-    /// What was done to it and not undone, as commands that would do it.
+    /// The active changes and faults, as commands that would reproduce them.
     #[must_use]
     pub fn in_force(&self) -> Vec<String> {
         let mut commands = self.rules.in_force();
@@ -368,33 +368,33 @@ impl Network {
         commands
     }
 
-    /// What happened to packets so far on each link that had any.
+    /// The counters of each link that has had traffic, keyed by sender and recipient.
     pub fn counts_by_link(&self) -> impl Iterator<Item = ((Endpoint, Endpoint), Counts)> {
         let links = self.links.iter().map(|(ends, link)| (*ends, link.counts));
         links.filter(|(_, counts)| 0 < counts.sent)
     }
 
-    /// How a link is now.
+    /// The current settings of a link.
     pub fn settings(&mut self, from: Endpoint, to: Endpoint) -> Settings {
         let link = self.links.entry((from, to)).or_insert_with(|| Link::new(self.seed, from, to));
         self.rules.refresh(link, from, to);
         link.settings
     }
 
-    /// What happened to packets so far.
+    /// The packet counters, summed over all links.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// What happened to the packets of one link so far.
+    /// The packet counters of one link.
     #[must_use]
     pub fn counts_of(&self, from: Endpoint, to: Endpoint) -> Counts {
         self.links.get(&(from, to)).map_or_else(Counts::default, |link| link.counts)
     }
 }
 
-/// What keeps a packet from being sent at all.
+/// The reason why a packet cannot enter the link, if any: a crash, a pause, a cut or the MTU.
 fn block(
     nodes: &BTreeMap<Endpoint, Node>,
     link: &Link,
@@ -413,7 +413,7 @@ fn block(
     }
 }
 
-/// When the last fragment has passed all that limits the rate.
+/// Passes all fragments through the rate limiters of sender, link and recipient. Returns when the last one departs.
 fn shape(
     nodes: &mut BTreeMap<Endpoint, Node>,
     link: &mut Link,
@@ -437,7 +437,7 @@ fn shape(
     left_at
 }
 
-/// The packets that a datagram is cut into.
+/// The number and sizes of a datagram's IP fragments.
 #[derive(Clone, Copy, Debug)]
 struct Fragments {
     count: usize,
@@ -455,7 +455,7 @@ impl Fragments {
         // The offset of a fragment is a multiple of eight.
         let room = (mtu - IP_HEADER_BYTES) / 8 * 8;
         let bytes = payload_bytes + UDP_HEADER_BYTES;
-        // A whole packet needs no offset.
+        // An unfragmented packet has no offset, so it can use the whole MTU.
         if bytes <= mtu - IP_HEADER_BYTES {
             return Self {
                 count: 1,
@@ -474,7 +474,7 @@ impl Fragments {
     }
 }
 
-/// What arrives of a packet that was not lost.
+/// Applies random corruption and duplication to a packet that was not lost.
 fn copies(left_at: Duration, at: Duration, bytes: usize, settings: &Settings, rng: &mut Rng) -> Outcome {
     let is_damaged = rng.chance(settings.corrupt) && bytes != 0;
     let damaged_bit = is_damaged.then(|| rng.index(bytes * 8));

@@ -1,4 +1,4 @@
-//! Networks to start from.
+//! Predefined networks.
 //!
 //! Each says what is measured and what is assumed ([`Preset::about`]). Delays between sites are half of the measured
 //! median round-trip time; everything about loss and jitter is an assumption, because clouds lose so little that no
@@ -9,28 +9,28 @@ use crate::settings::{Jitter, Loss, Settings};
 use crate::sites::{self, Site};
 use std::time::Duration;
 
-/// One way between two machines of one site: an assumption.
+/// The assumed one-way delay between two machines of one site.
 const WITHIN_SITE: Duration = Duration::from_micros(250);
 
-/// A network by name.
+/// A predefined network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preset {
-    /// One room.
+    /// A lossless LAN.
     Lan,
     /// Sites in the United States.
     Us,
     /// All 25 sites.
     Global25,
-    /// All 25 sites, as bad as the research networks of old.
+    /// All 25 sites, with the jitter and bursty loss assumed for research networks such as PlanetLab.
     PlanetlabLike,
-    /// One room in which everything goes wrong at times.
+    /// A LAN with loss, duplication, reordering, corruption and high jitter.
     Flaky,
     /// The delay and the highest loss rate of the course's grading.
     Course,
 }
 
 impl Preset {
-    /// All of them.
+    /// All presets.
     pub const ALL: [Self; 6] =
         [Self::Lan, Self::Us, Self::Global25, Self::PlanetlabLike, Self::Flaky, Self::Course];
 
@@ -50,7 +50,7 @@ impl Preset {
     /// The preset with this name.
     ///
     /// # Errors
-    /// There is none; the names of those that there are.
+    /// The name is unknown. The message lists the valid ones.
     pub fn parse(name: &str) -> Result<Self, Error> {
         let found = Self::ALL.into_iter().find(|preset| preset.name() == name);
         found.ok_or_else(|| {
@@ -58,7 +58,7 @@ impl Preset {
         })
     }
 
-    /// What it is, what of it is measured, and what is assumed.
+    /// A one-line description that says which figures are measured and which are assumed.
     #[must_use]
     pub fn about(self) -> &'static str {
         match self {
@@ -80,7 +80,7 @@ impl Preset {
         }
     }
 
-    /// Its sites; none when it has no places.
+    /// The preset's sites; empty if it does not model geography.
     #[must_use]
     pub fn sites(self) -> Vec<&'static Site> {
         match self {
@@ -90,13 +90,13 @@ impl Preset {
         }
     }
 
-    /// Whether the slow offset is there unless a scenario says otherwise.
+    /// Whether delay drift is on by default.
     #[must_use]
     pub fn drifts(self) -> bool {
         self == Self::PlanetlabLike
     }
 
-    /// A link inside a site, or of a network without sites.
+    /// The settings of a link within a site, or in a network without sites.
     #[must_use]
     pub fn base(self) -> Settings {
         const PERCENT: u32 = 10_000;
@@ -126,7 +126,7 @@ impl Preset {
         }
     }
 
-    /// The link from one site to another.
+    /// The settings of the link from one site to another.
     #[must_use]
     pub fn between(self, from: &str, to: &str, drifts: bool) -> Settings {
         let base = self.base();
@@ -134,7 +134,8 @@ impl Preset {
         let drift = if drifts { p95.saturating_sub(p50) / 2 } else { Duration::ZERO };
         let far = Settings { delay: p50 / 2, drift, ..base };
         if self == Self::PlanetlabLike {
-            // Bad for 1,000 / (1,000 + 200,000) = 0.5 % of the time, and 0.05 % at other times.
+            // The link drops everything 1,000 / (1,000 + 200,000) = 0.5 % of the time, and 0.05 % of the packets
+            // otherwise.
             let loss = Loss::Gilbert { worsens: 1_000, mends: 200_000, bad: 1_000_000, good: 500 };
             return Settings { jitter: Jitter::Lognormal(Duration::from_millis(2)), loss, ..far };
         }

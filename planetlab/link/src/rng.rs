@@ -1,4 +1,4 @@
-//! Random numbers that follow from a seed and from nothing else (SplitMix64, Steele et al. 2014).
+//! A deterministic, seeded random number generator (SplitMix64, Steele et al. 2014).
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
-/// What [`Rng::chance`] counts in.
+/// The denominator of the probabilities that [`Rng::chance`] takes.
 pub const MILLION: u32 = 1_000_000;
 
 /// The increment of SplitMix64's state.
@@ -22,14 +22,14 @@ pub fn mix(state: u64) -> u64 {
 }
 
 impl Rng {
-    /// The sequence of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The sequence of one part of a run: independent of the sequences of all other parts, so that a
-    /// new part does not change what the old ones do.
+    /// Derives an independent generator for the component named by `part` and `number`, so that adding a component does
+    /// not change the random numbers of the others.
     #[must_use]
     pub fn of_part(seed: u64, part: &str, number: u64) -> Self {
         let name = xxhash_rust::xxh3::xxh3_64_with_seed(part.as_bytes(), seed);
@@ -44,22 +44,22 @@ impl Rng {
         mix(self.0)
     }
 
-    /// A number below `limit`; 0 when there is none.
+    /// A random number in `0..limit`, or 0 if `limit` is 0.
     pub fn below(&mut self, limit: u64) -> u64 {
         ((u128::from(self.roll()) * u128::from(limit)) >> 64) as u64
     }
 
-    /// An index into something of this length.
+    /// A random index in `0..len`.
     pub fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
 
-    /// True so many times in a million.
+    /// Returns true with a probability of `per_million` in a million.
     pub fn chance(&mut self, per_million: u32) -> bool {
         self.below(u64::from(MILLION)) < u64::from(per_million)
     }
 
-    /// A time of at least `min` and less than `max`.
+    /// A random duration in `min..max`.
     pub fn time(&mut self, min: Duration, max: Duration) -> Duration {
         let span = max.saturating_sub(min).as_nanos() as u64;
         min + Duration::from_nanos(self.below(span))

@@ -1,17 +1,17 @@
-//! The ends of links: which there are, where, and how they are named.
+//! The endpoints of a network (nodes and clients), their sites, and the syntax that selects them.
 
 use crate::error::{Error, invalid};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// An end of links: a node or a client, by number.
+/// The number of a node or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint(pub u32);
 
 impl Endpoint {
     const CLIENT: u32 = 1 << 31;
 
-    /// The client `c1`, `c2` …: at the other end of the range of numbers, so that there is always one more node.
+    /// The client `c<number>`. Clients have the top bit set, so that added nodes never collide with them.
     #[must_use]
     pub fn client(number: u32) -> Self {
         Self(Self::CLIENT | number)
@@ -42,29 +42,29 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Some ends.
+/// A set of endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EndpointSet {
-    /// These.
+    /// Only the listed endpoints.
     Only(BTreeSet<Endpoint>),
-    /// All others, also those that have not been named yet.
+    /// All endpoints but the listed ones, including any that are added later.
     Except(BTreeSet<Endpoint>),
 }
 
 impl EndpointSet {
-    /// All ends.
+    /// The set of all endpoints.
     #[must_use]
     pub fn all() -> Self {
         Self::Except(BTreeSet::new())
     }
 
-    /// One.
+    /// The set that contains only `end`.
     #[must_use]
     pub fn one(end: Endpoint) -> Self {
         Self::Only(BTreeSet::from([end]))
     }
 
-    /// Whether this end is among them.
+    /// Whether `end` is in the set.
     #[must_use]
     pub fn contains(&self, end: Endpoint) -> bool {
         match self {
@@ -73,7 +73,7 @@ impl EndpointSet {
         }
     }
 
-    /// All other ends.
+    /// The complement of the set.
     #[must_use]
     pub fn others(&self) -> Self {
         match self {
@@ -95,12 +95,12 @@ impl fmt::Display for EndpointSet {
     }
 }
 
-/// One end and its place.
+/// An endpoint and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The end itself.
+    /// The node or client.
     pub end: Endpoint,
-    /// The id of its site, and the area of that; empty when the network has no places.
+    /// The id of the endpoint's site; empty if the network has no sites.
     pub site: String,
     /// The area of the site, such as `eu`.
     pub area: String,
@@ -109,12 +109,12 @@ pub struct Entry {
 /// All nodes and clients of a network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// In the order in which they were named.
+    /// The endpoints, in order of definition.
     pub entries: Vec<Entry>,
 }
 
 impl Roster {
-    /// Nodes `n1` to `n<count>` without places.
+    /// A roster of the nodes `n1` to `n<count>`, without sites.
     #[must_use]
     pub fn of_nodes(count: u32) -> Self {
         let entry = |number| Entry { end: Endpoint(number), site: String::new(), area: String::new() };
@@ -126,17 +126,17 @@ impl Roster {
         self.entries.iter().filter(|entry| !entry.end.is_client())
     }
 
-    /// The entry of an end.
+    /// Looks up an endpoint.
     #[must_use]
     pub fn entry(&self, end: Endpoint) -> Option<&Entry> {
         self.entries.iter().find(|entry| entry.end == end)
     }
 
-    /// The ends that `n1`, `c1`, `n1-n5`, a site, `@area` or `*` stands for, or several of them with commas or blanks
-    /// between; `!` before the first of them means all others. What is printed for [`EndpointSet`] reads back as the same.
+    /// Parses a list of selectors, separated by commas or spaces: `n1`, `c1`, `n1-n5`, a site, `@area` or `*`. A
+    /// leading `!` takes the complement. The `Display` output of an [`EndpointSet`] parses back to the same set.
     ///
     /// # Errors
-    /// The word that stands for no end, and what would stand for one.
+    /// The list is empty, or a selector matches no endpoint. The message lists the valid selectors.
     pub fn resolve(&self, text: &str) -> Result<EndpointSet, Error> {
         if let Some(rest) = text.trim().strip_prefix('!') {
             return Ok(self.resolve(rest)?.others());
@@ -155,7 +155,7 @@ impl Roster {
         Ok(EndpointSet::Only(ends))
     }
 
-    /// The ends of the roster that are among these.
+    /// The roster's endpoints that are in `ends`.
     #[must_use]
     pub fn members(&self, ends: &EndpointSet) -> Vec<Endpoint> {
         self.entries.iter().map(|entry| entry.end).filter(|end| ends.contains(*end)).collect()

@@ -1,6 +1,6 @@
-//! The rules in force: what links begin as, what was changed since, and what is cut.
+//! The active link rules: initial settings, later changes, and cuts.
 //!
-//! A short list, which a link looks through when anything in it has changed, and not for every packet.
+//! Each link caches its settings, and scans the rules only after they have changed, not for every packet.
 
 use crate::error::Error;
 use crate::link::Link;
@@ -8,7 +8,7 @@ use crate::roster::{Endpoint, EndpointSet};
 use crate::settings::{Change, Settings};
 use std::collections::BTreeMap;
 
-/// How many changes there may be in force at once.
+/// The maximum number of active changes.
 pub(crate) const CHANGES_MAX: usize = 10_000;
 
 #[derive(Debug)]
@@ -21,23 +21,23 @@ struct Rule {
 #[derive(Debug)]
 pub(crate) struct Rules {
     base: Settings,
-    /// Links that begin with other settings.
+    /// Initial settings of single links, which replace `base`.
     laid: BTreeMap<(Endpoint, Endpoint), Settings>,
     changes: Vec<Rule>,
     delay_scale: f64,
     cuts: Vec<(EndpointSet, EndpointSet)>,
-    /// Counts what was done to all of these.
+    /// Incremented by every modification, to invalidate the links' cached settings.
     revision: u64,
 }
 
 impl Rules {
     pub(crate) fn new(base: Settings) -> Self {
         let (laid, changes, cuts) = (BTreeMap::new(), Vec::new(), Vec::new());
-        // A new link has seen no revision yet.
+        // New links have revision 0, so they are refreshed on first use.
         Self { base, laid, changes, delay_scale: 1.0, cuts, revision: 1 }
     }
 
-    /// Brings a link up to date.
+    /// Recomputes a link's cached settings and cut state if the rules have changed.
     pub(crate) fn refresh(&self, link: &mut Link, from: Endpoint, to: Endpoint) {
         if link.revision == self.revision {
             return;
@@ -51,12 +51,12 @@ impl Rules {
         link.revision = self.revision;
     }
 
-    /// What an end sends to itself is on no wire.
+    /// Whether the link from `from` to `to` is cut. An endpoint's loopback traffic never is.
     pub(crate) fn is_cut(&self, from: Endpoint, to: Endpoint) -> bool {
         from != to && self.cuts.iter().any(|(some, others)| some.contains(from) && others.contains(to))
     }
 
-    /// Changes, scale and cuts, as commands.
+    /// The active changes, delay scale and cuts, as commands that would reproduce them.
     pub(crate) fn in_force(&self) -> Vec<String> {
         let change = |Rule { from, to, change }: &Rule| format!("set {from} {to} {change}");
         let mut commands: Vec<String> = self.changes.iter().map(change).collect();

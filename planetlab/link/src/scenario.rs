@@ -13,8 +13,8 @@
 //! timeline = ["30s isolate @eu", "60s heal"]
 //! ```
 //!
-//! The simulator, the emulator and the proxy play the same file: [`Scenario::network`] makes the links, and
-//! [`Timeline::take_due`] says what is to be done by now.
+//! The simulator, the emulator and the proxy run the same file: [`Scenario::network`] builds the links, and
+//! [`Timeline::take_due`] returns the commands that are due.
 
 use crate::control::Control;
 use crate::error::{Error, invalid};
@@ -27,10 +27,10 @@ use crate::units;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// Nodes of a scenario, at most.
+/// The maximum number of nodes in a scenario.
 pub const NODES_MAX: u32 = 200;
 const CLIENTS_MAX: usize = 50;
-/// How long a scenario takes unless it says otherwise or needs longer.
+/// The default duration of a scenario, unless its timeline is longer.
 const SECONDS: u64 = 60;
 const SECONDS_MAX: u64 = 86_400;
 
@@ -53,14 +53,14 @@ struct File {
     timeline: Vec<String>,
 }
 
-/// What the caller wants to be other than the file says.
+/// The caller's overrides of values in a scenario file.
 #[derive(Clone, Debug, Default)]
 pub struct Wishes {
     /// How many nodes.
     pub nodes: Option<u32>,
-    /// Where they are, in turn.
+    /// The sites to assign to the nodes, round-robin. If empty, the file's apply.
     pub sites: Vec<String>,
-    /// What all draws follow from.
+    /// The random seed of the links.
     pub seed: Option<u64>,
 }
 
@@ -74,10 +74,10 @@ impl Wishes {
     }
 }
 
-/// What happens when, in order of time.
+/// A scenario's scheduled commands, sorted by time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Timeline {
-    /// Since the start of the run, and what is to be done.
+    /// Each command with its time since the start of the run.
     pub events: Vec<(Duration, Control)>,
     done: usize,
 }
@@ -86,7 +86,7 @@ impl Timeline {
     /// Reads entries such as `30s isolate @eu`.
     ///
     /// # Errors
-    /// The word that is wrong, and what is allowed.
+    /// Invalid syntax or value. The message names the offending word and the allowed values.
     pub fn parse<'a>(lines: impl IntoIterator<Item = &'a str>, roster: &Roster) -> Result<Self, Error> {
         let event = |line: &str| {
             let line = line.trim();
@@ -98,7 +98,7 @@ impl Timeline {
         };
         let events: Result<Vec<_>, Error> = lines.into_iter().enumerate().map(read).collect();
         let mut events = events?;
-        // A stable sort: of one moment, what is written first happens first.
+        // The sort is stable, so simultaneous events keep their order in the file.
         events.sort_by_key(|(at, _)| *at);
         Ok(Self { events, done: 0 })
     }
@@ -117,22 +117,22 @@ impl Timeline {
     }
 }
 
-/// A whole run.
+/// A parsed scenario: a network, its endpoints and a timeline.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// What it is for.
+    /// The file's description of the scenario.
     pub about: String,
     /// The network that it starts from.
     pub preset: Option<Preset>,
     /// Its nodes and clients.
     pub roster: Roster,
-    /// What the links follow from.
+    /// The random seed of the links.
     pub seed: u64,
-    /// How long it takes.
+    /// The duration of the run.
     pub time: Duration,
-    /// Whether the file says so.
+    /// Whether the file sets the duration explicitly.
     pub says_time: bool,
-    /// What happens.
+    /// The scheduled commands.
     pub timeline: Timeline,
     drifts: bool,
     links: Vec<Control>,
@@ -142,26 +142,26 @@ impl Scenario {
     /// Reads a scenario file.
     ///
     /// # Errors
-    /// The place that is wrong, and what is allowed, on one line.
+    /// The file is invalid. The one-line message gives the location and the allowed values.
     pub fn parse(text: &str) -> Result<Self, Error> {
         Self::parse_with(text, &Wishes::default())
     }
 
-    /// [`Scenario::parse`] with some wishes, which count more than the file.
+    /// Like [`Scenario::parse`], but `wishes` override the file's values.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Scenario::parse`].
     pub fn parse_with(text: &str, wishes: &Wishes) -> Result<Self, Error> {
         let mut file = Self::read(text)?;
         wishes.grant(&mut file);
         Self::of(file)
     }
 
-    /// [`Scenario::parse`] for a caller with clients all over the world: unless the file places them, there are `count`
-    /// of them, one beside each node in turn.
+    /// Like [`Scenario::parse`], but if the file lists no clients, places `count` of them at the nodes' sites,
+    /// round-robin.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Scenario::parse`].
     pub fn parse_with_clients(text: &str, count: u32) -> Result<Self, Error> {
         let mut file = Self::read(text)?;
         if file.clients.is_none() {
@@ -181,10 +181,11 @@ impl Scenario {
         })
     }
 
-    /// The scenario in which nothing happens to a preset: five nodes, spread over its sites, unless wished otherwise.
+    /// A scenario with a preset's network and an empty timeline. By default, five nodes are spread over the preset's
+    /// sites.
     ///
     /// # Errors
-    /// What is not allowed.
+    /// The node count or a site in `wishes` is invalid.
     pub fn of_preset(preset: Preset, wishes: &Wishes) -> Result<Self, Error> {
         let mut file = File { preset: Some(preset.name().to_owned()), nodes: Some(5), ..File::default() };
         wishes.grant(&mut file);
@@ -225,7 +226,7 @@ impl Scenario {
         })
     }
 
-    /// The network as it is at the beginning.
+    /// Builds the network in its initial state.
     #[must_use]
     pub fn network(&self) -> Network {
         self.network_of(self.seed)
@@ -255,7 +256,7 @@ impl Scenario {
     }
 }
 
-/// The nodes and clients, and where they are.
+/// Assigns the nodes and clients to sites.
 fn roster(preset: Option<Preset>, file: &File) -> Result<Roster, Error> {
     let nodes = file.nodes.ok_or_else(|| invalid!("'nodes' is missing; allowed: 1 to {NODES_MAX}"))?;
     if !(1..=NODES_MAX).contains(&nodes) {
@@ -281,7 +282,7 @@ fn roster(preset: Option<Preset>, file: &File) -> Result<Roster, Error> {
         }
         Some(clients) => {
             for (number, id) in clients.iter().enumerate() {
-                // Where there are no places, clients have none.
+                // In a network without sites, a client is listed as an empty string.
                 let site =
                     if id.is_empty() && offered.is_empty() { None } else { Some(find("clients", id)?) };
                 entries.push(entry(Endpoint::client(number as u32 + 1), site));
@@ -295,8 +296,7 @@ fn roster(preset: Option<Preset>, file: &File) -> Result<Roster, Error> {
     Ok(Roster { entries })
 }
 
-/// The sites in the order in which nodes are placed on them: one of each area, then the next of each, so that a
-/// few nodes are all over the world, and one more node moves no other.
+/// Orders sites round-robin by area, so that even a few nodes span the world, and adding a node moves no other.
 fn spread(sites: &[&'static Site]) -> Vec<&'static Site> {
     let rank = |site: &Site| {
         let of_area = sites.iter().filter(|other| other.area == site.area);

@@ -1,4 +1,4 @@
-//! How good or bad one direction of a link is, and how that is written.
+//! The settings of one direction of a link, and their text syntax.
 //!
 //! `delay=20ms jitter=lognormal:2ms loss=gilbert:0.1%/25% rate=10Mbit queue=64KiB`: words of `key=value`, in any order,
 //! each changing one thing. [`Settings::parse_change`] reads what [`Settings`] print as.
@@ -8,27 +8,27 @@ use crate::units;
 use std::time::Duration;
 use std::{fmt, mem};
 
-/// The time that a packet may take beyond the delay. It wanders, so packets that follow each other closely take about
-/// as long. Packets of a link keep their order whatever the jitter. Were each one's time independent, a fast sender's
-/// packets would all wait for the slowest.
+/// The distribution of a packet's extra delay. It is correlated in time, so packets sent close together get similar
+/// values. Jitter never reorders a link's packets, so with independent values a fast sender's packets would all wait
+/// for the slowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Jitter {
-    /// Anything up to this, each time as likely as any other.
+    /// Uniform between zero and this maximum.
     Uniform(Duration),
     /// Lognormal with this median.
     Lognormal(Duration),
 }
 
 impl Jitter {
-    /// The standard deviation of the lognormal one's logarithm: one in twenty is 3.7 times the median. An assumption.
+    /// The assumed shape parameter of lognormal jitter. It puts the 95th percentile at 3.7 times the median.
     pub const SIGMA: f64 = 0.8;
-    /// Queues of the wide area fill and empty within about this time. An assumption as well.
+    /// The minimum correlation time of lognormal jitter. WAN queues are assumed to fill and drain in about this time.
     const MEMORY_MIN: Duration = Duration::from_millis(100);
-    /// A jitter takes this many times its size to change. So it falls more slowly than time passes, and hardly a packet
-    /// has to wait for the one before it.
+    /// The correlation time as a multiple of the jitter's size. Jitter then falls more slowly than time passes, so a
+    /// packet rarely has to wait for its predecessor.
     const MEMORY_SIZES: u32 = 8;
 
-    /// Packets further apart than this take times that have little to do with each other.
+    /// The correlation time: packets sent further apart get nearly independent jitter.
     pub(crate) fn memory(self) -> Duration {
         match self {
             Self::Uniform(most) => most * Self::MEMORY_SIZES,
@@ -37,20 +37,20 @@ impl Jitter {
     }
 }
 
-/// Which packets are lost. Chances are per million.
+/// The packet loss model. Probabilities are per million.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Each by itself (Bernoulli).
+    /// Independent (Bernoulli) loss with this probability.
     Each(u32),
-    /// In bursts (Gilbert 1960, Elliott 1963): before every packet the link may turn bad or good.
+    /// Bursty loss (Gilbert 1960, Elliott 1963): before each packet, the link may switch between a good and a bad state.
     Gilbert {
-        /// A good link turns bad.
+        /// The probability of switching from the good to the bad state.
         worsens: u32,
-        /// A bad link turns good: one burst is a million over this long, on average.
+        /// The probability of switching back to the good state. A burst averages `1_000_000 / mends` packets.
         mends: u32,
-        /// A packet is lost on a bad link.
+        /// The loss probability in the bad state.
         bad: u32,
-        /// A packet is lost on a good link.
+        /// The loss probability in the good state.
         good: u32,
     },
 }
@@ -63,7 +63,7 @@ impl Loss {
             Self::Each(chance) => chance,
             Self::Gilbert { worsens, mends, bad, good } => {
                 let [worsens, mends, bad, good] = [worsens, mends, bad, good].map(u64::from);
-                // A link that never turns stays good.
+                // `max(1)` avoids dividing by zero for a link that never switches state.
                 ((worsens * bad + mends * good) / (worsens + mends).max(1)) as u32
             }
         }
@@ -73,36 +73,35 @@ impl Loss {
 /// The shortest MTU that a link may have: what IPv4 demands of every host.
 pub const MTU_MIN: usize = 576;
 
-/// One direction of a link. Chances are per million packets.
+/// The settings of one direction of a link. Probabilities are per million packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// What every packet takes.
+    /// The base one-way delay.
     pub delay: Duration,
-    /// What it may take on top of that, now more, now less.
+    /// The random delay added to `delay`.
     pub jitter: Jitter,
-    /// An offset on top of that, which changes within minutes: at zero half of the time, above this for one part in
-    /// twenty.
+    /// The 95th percentile of a further delay that varies over minutes. Half of its random samples are zero.
     pub drift: Duration,
-    /// Lost.
+    /// The loss model.
     pub loss: Loss,
-    /// Arriving twice; the copy comes up to `reorder_by` later.
+    /// The probability that a packet is duplicated. The copy arrives up to `reorder_by` later.
     pub duplicate: u32,
-    /// Held back, so that later ones overtake it.
+    /// The probability that a packet is held back, so that later ones can overtake it.
     pub reorder: u32,
-    /// For how long it is held back at most.
+    /// The maximum extra delay of a reordered or duplicate packet.
     pub reorder_by: Duration,
-    /// One bit flips.
+    /// The probability that one bit of a packet is flipped.
     pub corrupt: u32,
-    /// Bits a second, IP headers included; `None` is no limit.
+    /// The rate limit in bits per second, including IP headers; `None` is unlimited.
     pub rate: Option<u64>,
-    /// Bytes that may wait before a limited rate; packets that do not fit are dropped.
+    /// The size of the rate limiter's queue. Packets that do not fit are dropped.
     pub queue_bytes: u64,
     /// The longest IP packet.
     pub mtu: usize,
 }
 
 impl Default for Settings {
-    /// A wire that does nothing to packets.
+    /// An ideal link without delay, loss or rate limit.
     fn default() -> Self {
         Self {
             delay: Duration::ZERO,
@@ -136,17 +135,17 @@ enum Word {
     Mtu(usize),
 }
 
-/// What is to be changed, and to what; everything else stays.
+/// A partial update of [`Settings`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change(Vec<Word>);
 
 const KEYS: &str = "delay, jitter, drift, loss, duplicate, reorder, reorder-by, corrupt, rate, queue, mtu";
 
 impl Settings {
-    /// Reads words of `key=value`.
+    /// Parses `key=value` pairs separated by whitespace.
     ///
     /// # Errors
-    /// The word that is wrong, and what is allowed.
+    /// Invalid syntax or value. The message names the offending word and the allowed values.
     pub fn parse_change(text: &str) -> Result<Change, Error> {
         let words: Result<Vec<Word>, Error> = text.split_whitespace().map(Word::parse).collect();
         let words = words?;
@@ -156,7 +155,7 @@ impl Settings {
         Ok(Change(words))
     }
 
-    /// Makes a change.
+    /// Overwrites the settings that `change` names.
     pub fn apply(&mut self, change: &Change) {
         for word in &change.0 {
             match *word {
@@ -193,7 +192,7 @@ impl Settings {
 }
 
 impl Change {
-    /// Whether it sets all that the other sets.
+    /// Whether this change sets every key that `other` sets.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         let has = |word: &Word| self.0.iter().any(|own| mem::discriminant(own) == mem::discriminant(word));
         other.0.iter().all(has)
@@ -262,7 +261,7 @@ impl fmt::Display for Word {
     }
 }
 
-/// `5ms` (anything up to it) or `lognormal:5ms` (the median).
+/// Parses `5ms` (the maximum of uniform jitter) or `lognormal:5ms` (the median).
 fn jitter(text: &str) -> Result<Jitter, Error> {
     match text.strip_prefix("lognormal:") {
         Some(median) => units::time(median).map(Jitter::Lognormal),
@@ -286,7 +285,7 @@ fn loss(text: &str) -> Result<Loss, Error> {
     }
 }
 
-/// Up to what the length field of IPv4 can say.
+/// Parses an MTU. The upper bound is that of IPv4's length field.
 fn mtu(text: &str) -> Result<usize, Error> {
     let bytes = units::size(text).ok().filter(|bytes| (MTU_MIN as u64..=65_535).contains(bytes));
     bytes.map(|bytes| bytes as usize).ok_or_else(|| invalid!("'{text}' is not allowed: 576 to 65535 bytes"))

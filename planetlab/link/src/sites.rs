@@ -11,18 +11,18 @@ const SITES: &str = include_str!("../../data/sites.csv");
 const RTT_P50: &str = include_str!("../../data/azure_rtt_p50_2026-07-30.csv");
 const RTT_P95: &str = include_str!("../../data/azure_rtt_p95_2026-07-30.csv");
 
-/// A place with machines.
+/// A data centre location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// How it is named in commands.
+    /// The site's name in commands and scenario files.
     pub id: String,
-    /// Where it is.
+    /// The geographic location.
     pub place: String,
-    /// `na sa eu me af as oc`.
+    /// The part of the world: `na`, `sa`, `eu`, `me`, `af`, `as` or `oc`.
     pub area: String,
 }
 
-/// All sites and what is between them.
+/// All sites, and the RTT matrices in the same order.
 #[derive(Debug)]
 struct Tables {
     sites: Vec<Site>,
@@ -55,7 +55,7 @@ pub fn rtt(from: &str, to: &str) -> Option<(Duration, Duration)> {
     (row != column).then(|| (TABLES.p50[row][column], TABLES.p95[row][column]))
 }
 
-/// `id,name,"place, with a comma",area`.
+/// Parses a CSV row of the form `id,name,"place, with a comma",area`.
 fn site(line: &str) -> Option<Site> {
     let mut cells = vec![String::new()];
     let mut is_quoted = false;
@@ -70,7 +70,7 @@ fn site(line: &str) -> Option<Site> {
     Some(Site { id, place, area })
 }
 
-/// Rows of whole milliseconds behind a name; the cell of a site to itself is empty.
+/// Parses a CSV matrix of RTTs in whole milliseconds. Each row starts with a name; the diagonal is empty.
 fn matrix(text: &str) -> Vec<Vec<Duration>> {
     let cell = |cell: &str| Duration::from_millis(cell.parse().unwrap_or(0));
     text.lines().skip(1).map(|line| line.split(',').skip(1).map(cell).collect()).collect()

@@ -1,20 +1,19 @@
-//! Times, chances, rates and sizes as people write them: `20ms`, `1.5%`, `10Mbit`, `64KiB`.
+//! Parsing and formatting of durations, probabilities, rates and sizes: `20ms`, `1.5%`, `10Mbit`, `64KiB`.
 //!
-//! All of them are whole numbers inside (nanoseconds, parts per million, bits a second, bytes), so that what is
-//! printed reads back as the same.
+//! All are stored as integers (nanoseconds, parts per million, bits per second, bytes), so they round-trip exactly.
 
 use crate::error::{Error, invalid};
 use crate::rng::MILLION;
 use std::time::Duration;
 
-/// Units, each with its size in the smallest. A number is printed in the first unit that divides it evenly.
+/// Unit names with their size in base units. A number is printed in the first unit that divides it evenly.
 type Units = &'static [(&'static str, u64)];
 
 const TIMES: Units = &[("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000), ("ns", 1)];
 const RATES: Units = &[("Gbit", 1_000_000_000), ("Mbit", 1_000_000), ("kbit", 1_000), ("bit", 1)];
 const SIZES: Units = &[("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
-/// `1.5ms`: a number with at most nine digits behind the point, and a unit.
+/// Parses a number with up to nine decimals and a unit, such as `1.5ms`, into base units.
 fn parse(text: &str, units: Units) -> Option<u64> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = &text[digits.len()..];
@@ -55,7 +54,7 @@ pub(crate) fn show_time(time: Duration) -> String {
     if time.is_zero() { "0".into() } else { show(time.as_nanos() as u64, TIMES) }
 }
 
-/// `1%`, `0.05%`, `300ppm`: parts per million.
+/// Parses a probability such as `1%`, `0.05%` or `300ppm` into parts per million.
 pub(crate) fn chance(text: &str) -> Result<u32, Error> {
     const PER_PERCENT: u64 = 10_000;
     let parts = match (text.strip_suffix('%'), text.strip_suffix("ppm")) {
@@ -80,7 +79,7 @@ pub(crate) fn show_chance(parts: u32) -> String {
     format!("{}%", format!("{whole}.{part:04}").trim_end_matches('0'))
 }
 
-/// `10Mbit` a second; `none` is no limit.
+/// Parses a rate such as `10Mbit` into bits per second; `none` is unlimited.
 pub(crate) fn rate(text: &str) -> Result<Option<u64>, Error> {
     if text == "none" {
         return Ok(None);
