@@ -1,9 +1,9 @@
-//! What the router did and how late it was: the self-report of a run.
+//! The router's packet counters and lag statistics.
 //!
-//! An emulator on a busy machine adds delay of its own, which would be blamed on the nodes. So the router measures
-//! itself: how long after its due time each packet left, and how long a packet may have waited unseen before it was
-//! read (the time between two looks, beyond the tick). A run in which either was above [`LATE_MAX`] for more than
-//! one packet in a hundred is *emulator-limited*: its figures say something about this machine, not about the nodes.
+//! An emulator on a busy machine adds its own delay, which would be blamed on the nodes. So the router measures its
+//! release lag (how long after its due time a packet left) and its read lag (how far the gap between two polls exceeded
+//! the tick). If the p99 of either is above [`LATE_MAX`], the run is *emulator-limited*: its figures describe this
+//! machine, not the nodes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,12 +12,12 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// The 99th percentile of lateness up to which a run counts.
+/// A run is reported as emulator-limited if the router's p99 read or release lag exceeds this.
 pub const LATE_MAX: Duration = Duration::from_millis(3);
-/// Lateness above a minute is recorded as a minute.
+/// The histogram's upper bound. Longer durations are clamped.
 const TRACKED_MAX: Duration = Duration::from_secs(60);
 
-/// Durations, kept in microseconds.
+/// A histogram of durations, with microsecond resolution.
 #[derive(Debug, Clone)]
 pub struct Spread(Histogram<u64>);
 
@@ -35,31 +35,31 @@ impl Spread {
         self.0.saturating_record_n(micros, count);
     }
 
-    /// The duration that this share of all does not exceed.
+    /// The quantile `share`, such as 0.99 for the p99.
     pub fn at(&self, share: f64) -> Duration {
         Duration::from_micros(self.0.value_at_quantile(share))
     }
 
-    /// The longest.
+    /// The maximum.
     pub fn longest(&self) -> Duration {
         Duration::from_micros(self.0.max())
     }
 
-    /// In milliseconds, for a report.
+    /// The median, p99 and maximum, for a report.
     pub fn summary(&self) -> Percentiles {
         let millis = |duration: Duration| duration.as_secs_f64() * 1e3;
         Percentiles { p50: millis(self.at(0.5)), p99: millis(self.at(0.99)), max: millis(self.longest()) }
     }
 }
 
-/// Three points of a spread, in milliseconds.
+/// A summary of a duration histogram, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Percentiles {
-    /// Half are not above it.
+    /// The median.
     pub p50: f64,
-    /// One in a hundred is above it.
+    /// The 99th percentile.
     pub p99: f64,
-    /// The longest.
+    /// The maximum.
     pub max: f64,
 }
 
@@ -74,19 +74,19 @@ impl std::fmt::Display for Percentiles {
 pub struct Account {
     /// Packets read from devices.
     pub packets: u64,
-    /// Their bytes.
+    /// Bytes read from devices.
     pub bytes: u64,
     /// Packets written to devices; doubled ones count twice.
     pub delivered: u64,
-    /// Of those, the ones with a flipped bit.
+    /// Delivered packets with a flipped bit.
     pub damaged: u64,
     /// Packets dropped, by cause.
     pub drops: BTreeMap<&'static str, u64>,
-    /// The longest the queue was, in packets.
+    /// The peak number of packets in flight.
     pub queued_max: usize,
     /// How long after its due time each packet left.
     pub release_late: Spread,
-    /// How long a packet may have waited before it was read, beyond the tick.
+    /// An upper bound on how long each packet waited to be read, in excess of one tick.
     pub read_late: Spread,
 }
 
@@ -96,7 +96,7 @@ impl Account {
         *self.drops.entry(cause).or_default() += 1;
     }
 
-    /// The report at this moment. The caller adds what the router cannot see.
+    /// Builds a report from the counters. The caller fills in `device_drops`, `real_time` and `steal_seconds`.
     pub fn report(&self, queued: usize, ran: Duration, router_processor: Duration) -> Report {
         let late = self.release_late.at(0.99).max(self.read_late.at(0.99));
         Report {
@@ -119,38 +119,38 @@ impl Account {
     }
 }
 
-/// What a run tells of itself.
+/// The emulator's statistics for one run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
     /// How long the router has run.
     pub seconds: f64,
     /// Packets read from devices.
     pub packets: u64,
-    /// Their bytes.
+    /// Bytes read from devices.
     pub bytes: u64,
     /// Packets written to devices.
     pub delivered: u64,
-    /// Of those, the ones with a flipped bit, which the receiving kernel finds by the checksum and drops.
+    /// Delivered packets with a flipped bit. The receiving kernel drops them for their bad checksum.
     pub damaged: u64,
     /// Packets dropped, by cause.
     pub drops: BTreeMap<String, u64>,
     /// Packets that devices dropped because the router did not fetch them in time.
     pub device_drops: u64,
-    /// Packets under way.
+    /// Packets currently in flight.
     pub queued: usize,
-    /// The most that ever were.
+    /// The peak number of packets in flight.
     pub queued_max: usize,
     /// How long after its due time each packet left.
     pub release_late_ms: Percentiles,
-    /// How long a packet may have waited before it was read, beyond the tick.
+    /// An upper bound on how long each packet waited to be read, in excess of one tick.
     pub read_late_ms: Percentiles,
-    /// What the router's thread used of a processor.
+    /// The CPU time of the router thread.
     pub router_processor_seconds: f64,
     /// Why the router has no real-time priority, if it has none.
     pub real_time: Option<String>,
-    /// Time that the machine's host gave to others, summed over processors.
+    /// CPU steal time during the run, summed over all CPUs.
     pub steal_seconds: f64,
-    /// Whether the router was later than [`LATE_MAX`] for more than one packet in a hundred.
+    /// Whether the router's p99 read or release lag exceeded [`LATE_MAX`].
     pub emulator_limited: bool,
 }
 
@@ -194,7 +194,7 @@ impl std::fmt::Display for Report {
     }
 }
 
-/// Time that the host of this machine gave to others, since boot.
+/// CPU steal time since boot, summed over all CPUs.
 pub fn stolen() -> Duration {
     const TICKS_A_SECOND: f64 = 100.0;
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();

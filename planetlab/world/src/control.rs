@@ -1,4 +1,4 @@
-//! Live control of a run: a Unix socket that takes and gives one JSON object a line.
+//! The control socket of a run: a Unix socket that exchanges one JSON object per line.
 //!
 //! `{"command": "isolate n3"}` is answered with `{"ok": true, …}` or `{"ok": false, "error": "…"}`. What a command may
 //! be is written in `violet-link` for what changes the network; `stats`, `show` and `pcap NODE FILE` are the emulator's
@@ -22,24 +22,24 @@ use serde_json::{Value, json};
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Longest line that is read.
 const LINE_BYTES_MAX: u64 = 8_192;
-/// Connections at once; more are closed.
+/// The maximum number of concurrent connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 32;
-/// How long a client waits for an answer; the router looks for orders every tick.
+/// The client's reply timeout. The router checks for commands every tick.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Does one command and says what came of it.
+/// A handler that executes one control command and returns its reply.
 pub type Doer = dyn Fn(&str) -> Result<Value> + Send + Sync;
 
-/// A socket that a run has bound, told from whatever is at its path later by its inode.
+/// A run's control socket file. The inode distinguishes it from a later file at the same path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Socket {
-    /// Where it is.
+    /// The path to which the socket is bound.
     pub path: PathBuf,
     inode: u64,
 }
 
 impl Socket {
-    /// Removes it; whether it was there.
+    /// Removes the file if it is still this socket. Returns whether it did.
     pub fn remove(&self) -> io::Result<bool> {
         let there = fs::symlink_metadata(&self.path);
         if !there.is_ok_and(|there| there.file_type().is_socket() && there.ino() == self.inode) {
@@ -49,8 +49,8 @@ impl Socket {
     }
 }
 
-/// Checks that a control socket can be made at a path: nothing is there, or a socket that a run has left and that no
-/// process answers any more. Returns whether there is such a socket.
+/// Checks that `path` is free for a control socket, or holds only a stale socket without a listener. Returns true in
+/// the latter case.
 pub fn check(path: &Path) -> Result<bool> {
     let place = path.display();
     if SOCKET_PATH_BYTES_MAX < path.as_os_str().len() {

@@ -1,8 +1,7 @@
-//! The link model as the router asks it: places in the order of the devices instead of names, and the scenario's
-//! timeline.
+//! Adapts the link model and the scenario's timeline for the router, which identifies endpoints by device index.
 //!
-//! Everything about links is in `violet-link`. This only makes [`Links`] of scenario files and options, and knows which
-//! end is at which place: the nodes first, then the clients.
+//! The model itself is in `violet-link`. This module builds [`Links`] from scenario files and options, and maps each
+//! index ("place") to its endpoint: nodes first, then clients.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +18,7 @@ use violet_link::{Cause, Control, Counts, Endpoint, Network, Outcome, Parcel, Ro
 
 use crate::packet::Places;
 
-/// Longest scenario.
+/// The size limit of a scenario file.
 const SCENARIO_BYTES_MAX: usize = 4 << 20;
 
 /// All links of a run.
@@ -37,7 +36,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Reads a scenario file; wishes count more than what it says.
+    /// Reads a scenario file. `wishes` override its values.
     pub fn from_file(file: &Path, wishes: &Wishes) -> Result<Self> {
         let place = || file.display().to_string();
         let text = text::read(file, SCENARIO_BYTES_MAX).map_err(anyhow::Error::msg)?;
@@ -48,12 +47,12 @@ impl Links {
         Ok(links)
     }
 
-    /// A preset in which nothing happens by itself.
+    /// Builds a preset's network, with an empty timeline.
     pub fn from_preset(preset: &str, wishes: &Wishes) -> Result<Self> {
         Self::new(&Scenario::of_preset(Preset::parse(preset)?, wishes)?)
     }
 
-    /// Links that are all alike, and different from plain wires by one change.
+    /// Builds a network in which every link has the default settings plus `change`, such as `delay=20ms`.
     pub fn uniform(nodes: usize, change: &str) -> Result<Self> {
         Self::new(&Scenario::parse(&format!("nodes = {nodes}\nlinks = [\"* * {change}\"]"))?)
     }
@@ -78,72 +77,72 @@ impl Links {
         })
     }
 
-    /// The end at each place: nodes first, then clients.
+    /// The endpoints in device order: nodes first, then clients.
     pub fn entries(&self) -> Vec<Entry> {
         self.ends.iter().filter_map(|end| self.roster.entry(*end)).cloned().collect()
     }
 
-    /// How many there are.
+    /// The numbers of nodes and clients.
     pub fn places(&self) -> Places {
         let clients = self.ends.iter().filter(|end| end.is_client()).count();
         Places { nodes: self.ends.len() - clients, clients }
     }
 
-    /// The longest packet that any link from this place takes at the beginning: what its device is made for.
+    /// The MTU with which to create the device at index `place`: the largest among its outgoing links.
     pub fn device_mtu(&mut self, place: usize) -> u32 {
         let others = (0..self.ends.len()).filter(|to| *to != place);
         let longest = others.collect::<Vec<_>>().into_iter().map(|to| self.mtu(place, to)).max();
         u32::try_from(longest.unwrap_or_else(|| self.network.base().mtu)).expect("at most 65,535")
     }
 
-    /// The longest packet that a link takes.
+    /// The current MTU of a link.
     pub fn mtu(&mut self, from: usize, to: usize) -> usize {
         self.network.settings(self.ends[from], self.ends[to]).mtu
     }
 
-    /// How long the scenario says that it takes, if it does.
+    /// The scenario's duration, if its file sets one.
     pub fn length(&self) -> Option<Duration> {
         self.length
     }
 
-    /// What becomes of a packet.
+    /// Passes one IP packet through the link model.
     pub fn send(&mut self, now: Duration, from: usize, to: usize, parcel: Parcel) -> Outcome {
         *self.bytes.entry((self.ends[from], self.ends[to])).or_default() += parcel.bytes;
         self.network.send(now, self.ends[from], self.ends[to], parcel)
     }
 
-    /// What becomes of a whole datagram, which is lost with any of the packets that it is cut into.
+    /// Passes a UDP datagram through the link model. It is lost if any of its fragments is.
     pub fn send_datagram(&mut self, now: Duration, from: usize, to: usize, bytes: usize) -> Outcome {
         *self.bytes.entry((self.ends[from], self.ends[to])).or_default() += bytes;
         self.network.send_datagram(now, self.ends[from], self.ends[to], bytes)
     }
 
-    /// Lets all queues begin anew; [`Links::wait_again`] puts back what was in them.
+    /// Empties all rate limiter queues. The caller requeues their packets with [`Links::wait_again`].
     pub fn empty_queues(&mut self) {
         self.network.empty_queues();
     }
 
-    /// When a packet leaves that waits before a limited rate.
+    /// Requeues a packet at the current rate limits, and returns its new departure time.
     pub fn wait_again(&mut self, now: Duration, from: usize, to: usize, bytes: usize) -> Duration {
         self.network.wait_again(now, self.ends[from], self.ends[to], bytes)
     }
 
-    /// When the timeline goes on.
+    /// When the next timeline event is due.
     pub fn next_event(&self) -> Option<Duration> {
         self.timeline.next_at()
     }
 
-    /// What the timeline has for now or has had, one after the other.
+    /// Takes the next timeline command, if it is due by `now`.
     pub fn take_due(&mut self, now: Duration) -> Option<Control> {
         self.timeline.take_due(now)
     }
 
-    /// Changes links.
+    /// Applies a control command to the link model.
     pub fn apply(&mut self, control: &Control) -> Result<()> {
         Ok(control.apply(&mut self.network)?)
     }
 
-    /// What was changed, as commands, and what became of the packets of each link.
+    /// The active changes, as commands, and each link's packet counters.
     pub fn show(&self) -> Value {
         let link = |((from, to), counts): ((Endpoint, Endpoint), Counts)| {
             let lost = Cause::ALL.map(|cause| (cause.name(), counts.lost(cause)));
@@ -155,7 +154,7 @@ impl Links {
         json!({"in force": self.network.in_force(), "links": links})
     }
 
-    /// What is known about the network, a line each.
+    /// The descriptions of the preset and the scenario, one line each.
     pub fn about(&self) -> Vec<String> {
         self.about.clone()
     }
@@ -170,7 +169,7 @@ impl Links {
         self.roster.clone()
     }
 
-    /// The place of one named end.
+    /// The device index of the endpoint that `name` selects. It must select exactly one.
     pub fn place_named(&self, name: &str) -> Result<usize> {
         let ends = self.roster.members(&self.roster.resolve(name)?);
         match ends[..] {

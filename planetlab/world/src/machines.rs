@@ -1,9 +1,9 @@
-//! What happens to nodes and not to links: `pause`, `resume` and `crash` are signals to the processes in a node's
-//! namespace, so packets wait in the sockets of a paused node, and a crashed one refuses connections.
+//! Node faults. `pause`, `resume` and `crash` signal the processes in a node's namespace, so packets queue in the
+//! sockets of a paused node, and a crashed one refuses connections.
 //!
-//! What makes a host reachable stays: `sshd` and the testbed's own keeper of nodes. So a user who is logged in by ssh
-//! elsewhere can watch a node being paused or killed, `status` and `logs` go on, and after a crash `start` by ssh
-//! works. What was started by ssh, shells too, is hit.
+//! `sshd` and the testbed's node supervisor are spared, so the host stays reachable: a user can watch the fault from
+//! elsewhere, `status` and `logs` keep working, and `start` works over SSH after a crash. Other processes started over
+//! SSH are signalled, including shells.
 
 use std::collections::BTreeSet;
 
@@ -15,17 +15,17 @@ use violet_link::{Control, Endpoint};
 use crate::process::{self, Process};
 use crate::resources::Namespace;
 
-/// Names of programs that stand for the host; of `sshd` there are several, such as `sshd-session`.
+/// Name prefixes of the processes that are never signalled. `sshd` also covers `sshd-session` and the like.
 const HOST: [&str; 2] = ["sshd", "violet-testbed"];
-/// Looks for processes that came while others were reached.
+/// The maximum number of process scans. Rescans catch processes that were forked while others were being signalled.
 const ROUNDS_MAX: usize = 50;
 
-/// All nodes.
+/// The network namespace of each node.
 #[derive(Debug, Clone)]
 pub struct Machines(pub Vec<(Endpoint, Namespace)>);
 
 impl Machines {
-    /// Whether a command is about processes, and so ours.
+    /// Whether `control` acts on processes rather than on links.
     pub fn are_meant_by(control: &Control) -> bool {
         match control {
             Control::Pause(_) | Control::Resume(_) | Control::Crash(_) | Control::Start(_) => true,
@@ -41,8 +41,8 @@ impl Machines {
         }
     }
 
-    /// Does such a command; says how many processes it reached. It takes as long as looking through all processes, so
-    /// it is not for the router's thread.
+    /// Executes `pause`, `resume` or `crash`, and reports how many processes were signalled. This scans all of `/proc`,
+    /// which is too slow for the router thread.
     pub fn execute(&self, control: &Control) -> Result<Value> {
         let (ends, signal) = match control {
             Control::Pause(ends) => (ends, Signal::SIGSTOP),

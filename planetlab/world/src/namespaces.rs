@@ -22,11 +22,11 @@ use crate::system::{self, Device};
 
 /// The device's name in every namespace.
 pub const DEVICE: &str = "wan0";
-/// Packets that wait for the router in a device. Fewer are lost in a burst, many more would hide seconds of delay.
+/// The length of a device's transmit queue. A shorter one drops bursts; a much longer one would hide seconds of delay.
 const QUEUE_PACKETS: u32 = 2_000;
 
-/// Makes what `resources` names and returns the devices in the same order, nodes first, then the clients'. `resources` must have
-/// been written; it is written again with what was found. On failure the caller removes by the record.
+/// Creates the namespaces that `resources` lists, and returns their TUN devices in the same order: nodes, then clients.
+/// `resources` must already be on disk, and is rewritten with the inodes. On failure, the caller uses it to clean up.
 pub fn build(resources: &mut RunResources, places: Places, mtus: Vec<u32>) -> Result<Vec<File>> {
     let alone = resources::hold_names().context("/run")?;
     prepare_named_directory(resources).context(NAMED)?;
@@ -37,7 +37,7 @@ pub fn build(resources: &mut RunResources, places: Places, mtus: Vec<u32>) -> Re
         resources.write().with_context(|| resources.directory.display().to_string())
     };
     write(resources)?;
-    // The first client's namespace is this process's own. It comes first, so that nothing is ever outside.
+    // This process enters the first client's namespace first, so that no thread is started in the real network.
     let home = places.nodes;
     let own = enter_new(&resources.namespaces[home], places.address(home), mtus[home])?;
     let others: Vec<_> =
@@ -57,7 +57,7 @@ pub fn build(resources: &mut RunResources, places: Places, mtus: Vec<u32>) -> Re
     Ok(devices)
 }
 
-/// Makes the directory of names a mount that passes changes on, as `ip netns add` does, unless it is one.
+/// Makes `/run/netns` a shared mount, as `ip netns add` does.
 fn prepare_named_directory(resources: &mut RunResources) -> io::Result<()> {
     let share =
         || mount(None::<&str>, NAMED, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
@@ -78,8 +78,8 @@ fn prepare_named_directory(resources: &mut RunResources) -> io::Result<()> {
     Ok(share()?)
 }
 
-/// Takes all names, or none if one is taken already. The record then names none, so that nothing of others is removed
-/// by it.
+/// Reserves all namespace names, or none if one is taken. In that case it clears them from `resources`, so that cleanup
+/// cannot remove another program's namespaces.
 fn reserve_names(resources: &mut RunResources) -> Result<()> {
     for (count, namespace) in resources.namespaces.iter().enumerate() {
         if let Err(error) = File::create_new(namespace.path()) {
@@ -116,14 +116,14 @@ fn enter_new(namespace: &Namespace, address: std::net::Ipv4Addr, mtu: u32) -> Re
     enter().with_context(|| format!("namespace {}", namespace.name))
 }
 
-/// Settings of each namespace. Without them every device would send router solicitations. The kernel would throw away
-/// fragments that arrive among those of many other datagrams, or while the memory for fragments is full of datagrams
-/// that lack one (4 MiB would be, with 10 KB values and 1 % loss; they stay for 30 s).
+/// The sysctls of each namespace. With IPv6, every device would send router solicitations. By default, the kernel also
+/// drops fragments that are interleaved with those of many other datagrams, or that arrive while incomplete datagrams
+/// fill its reassembly memory. Those stay for 30 s, so 10 KB values at 1 % loss would fill 4 MiB.
 const SETTINGS: [(&str, &str); 5] = [
     ("ipv6/conf/all/disable_ipv6", "1"),
     ("ipv6/conf/default/disable_ipv6", "1"),
     ("ipv4/ipfrag_max_dist", "0"),
-    // In this order: the lower one must not be above the higher one.
+    // The high threshold goes first, because the low one must never exceed it.
     ("ipv4/ipfrag_high_thresh", "268435456"),
     ("ipv4/ipfrag_low_thresh", "201326592"),
 ];
@@ -151,13 +151,13 @@ pub fn device_drops(namespaces: &[Namespace]) -> u64 {
     thread::spawn(visit).join().unwrap_or(0)
 }
 
-/// The dropped outgoing packets of the device in a table of `/proc/net/dev`: the twelfth figure.
+/// Extracts the TUN device's transmit drops, the twelfth column, from the text of `/proc/net/dev`.
 fn drops_in(table: &str) -> Option<u64> {
     let line = table.lines().find_map(|line| line.trim_start().strip_prefix(DEVICE)?.strip_prefix(':'))?;
     line.split_ascii_whitespace().nth(11)?.parse().ok()
 }
 
-/// Opens a UDP socket within another namespace, by a thread that goes there and ends.
+/// Opens a UDP socket in another namespace, using a temporary thread that enters it.
 pub fn socket_in(namespace: &Namespace, address: std::net::SocketAddrV4) -> io::Result<UdpSocket> {
     let file = File::open(namespace.path())?;
     let opened = thread::spawn(move || -> io::Result<UdpSocket> {

@@ -1,7 +1,7 @@
-//! What an IPv4 router does with a packet that is too long for the next link: cuts it into fragments (RFC 791), or, if
-//! it must not be cut, tells its sender how long packets may be (RFC 1191), which is how TCP finds the path's MTU.
+//! Handles packets above a link's MTU as an IPv4 router does: fragments them (RFC 791) or, if the DF bit is set,
+//! returns an ICMP error with the MTU (RFC 1191). TCP's path MTU discovery relies on that error.
 //!
-//! Packets that carry IP options keep all of them in every fragment, those too that belong into the first one only.
+//! All IP options are copied to every fragment, even those that belong only in the first.
 
 use std::net::Ipv4Addr;
 
@@ -10,30 +10,30 @@ const MORE_FRAGMENTS: u16 = 0x2000;
 const OFFSET: u16 = 0x1FFF;
 const HEADER_BYTES: usize = 20;
 const ICMP_HEADER_BYTES: usize = 8;
-/// What an answer quotes behind the header of the packet that it is about.
+/// The number of payload bytes of the offending packet that an ICMP error quotes.
 const QUOTED_BYTES: usize = 8;
-/// The last address of the emulated network, which no place has.
+/// The source of ICMP errors: the last host address of the emulated network, which no endpoint uses.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 
 fn header_bytes(packet: &[u8]) -> usize {
     (usize::from(packet[0] & 0x0F) * 4).clamp(HEADER_BYTES, packet.len())
 }
 
-/// Whether routers may cut this packet, which is a whole IPv4 packet.
+/// Whether the DF bit is clear. `packet` must be a complete IPv4 packet.
 pub fn may_be_cut(packet: &[u8]) -> bool {
     packet[6] & DO_NOT_FRAGMENT == 0
 }
 
-/// Cuts a packet into pieces of at most `mtu` bytes, which is at least 576. It may be a fragment itself.
+/// Splits a packet, which may itself be a fragment, into fragments of at most `mtu` bytes. `mtu` is at least 576.
 pub fn cut(packet: &[u8], mtu: usize) -> impl Iterator<Item = Vec<u8>> {
     let (header, payload) = packet.split_at(header_bytes(packet));
-    // Offsets are counted in eights.
+    // Fragment offsets are in units of eight bytes.
     let room = (mtu - header.len()) / 8 * 8;
     let place = u16::from_be_bytes([packet[6], packet[7]]);
     let count = payload.len().div_ceil(room);
     payload.chunks(room).enumerate().map(move |(number, chunk)| {
         let has_more = if number + 1 < count { MORE_FRAGMENTS } else { place & MORE_FRAGMENTS };
-        // A receiver puts nothing together that lies past the end of what an offset can say.
+        // The offset overflows its 13 bits only in a datagram that is too long for any receiver to reassemble.
         let offset =
             (place & OFFSET) + u16::try_from(number * room / 8).expect("a packet has at most 65,535 bytes");
         let mut piece = [header, chunk].concat();
@@ -45,8 +45,8 @@ pub fn cut(packet: &[u8], mtu: usize) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// The answer to the sender of a packet that is too long and must not be cut. Nothing for what must not be answered: a
-/// later fragment, and ICMP, lest answers be answered.
+/// Builds the ICMP "fragmentation needed" error for an oversized packet. Returns `None` for a non-first fragment, and
+/// for ICMP, so that errors never cause further errors.
 pub fn refusal(refused: &[u8], mtu: usize) -> Option<Vec<u8>> {
     const ICMP: u8 = 1;
     let is_later_piece = u16::from_be_bytes([refused[6], refused[7]]) & OFFSET != 0;
@@ -69,7 +69,7 @@ pub fn refusal(refused: &[u8], mtu: usize) -> Option<Vec<u8>> {
     Some(answer)
 }
 
-/// Puts the internet checksum (RFC 1071) of some bytes at a place among them.
+/// Computes the Internet checksum (RFC 1071) of the range `over`, and stores it at offset `at`.
 fn sign(packet: &mut [u8], at: usize, over: std::ops::Range<usize>) {
     packet[at..at + 2].fill(0);
     let checksum = !sum(&packet[over]);

@@ -1,19 +1,18 @@
-//! What the router has to know of an IPv4 packet: its source, its destination, and which packets are pieces of one
-//! datagram.
+//! The emulated network's addresses, and the IPv4 header fields that the router needs: source, destination and fragment
+//! id.
 //!
-//! Bytes come from programs within the emulated world, so anything may be in them; what is not a whole IPv4 packet
-//! between two nodes of this network is no packet. Nothing is changed but one bit where the model says that a packet is
-//! damaged: no checksum is mended, so the receiving kernel finds the damage and drops the packet, as it would on a
-//! wire.
+//! Programs in the emulated network can send anything, so only complete IPv4 packets between its endpoints are routed.
+//! Corruption flips one bit and does not fix the checksums, so the receiving kernel drops the packet as it would on a
+//! real network.
 
 use std::net::Ipv4Addr;
 
 /// The emulated network: 198.18.0.0/15, set aside for benchmarks, so no real host has an address in it.
 pub const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
-/// Its mask.
+/// The netmask of [`NETWORK`].
 pub const NETMASK: Ipv4Addr = Ipv4Addr::new(255, 254, 0, 0);
-/// Nodes at most, and clients at most; 64 nodes is what two processors carry, and the last byte of an address stays
-/// plain.
+/// The maximum number of nodes, and also of clients, so that each number fits an address's last byte. Two CPUs handle
+/// about 64 nodes.
 pub const PLACES_MAX: usize = 250;
 /// Clients have addresses apart from the nodes': 198.19.0.1 and on.
 const CLIENTS: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 0);
@@ -38,19 +37,19 @@ fn numbered(base: Ipv4Addr, index: usize) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(base) + number)
 }
 
-/// The head of a packet, as far as the router reads it.
+/// The IPv4 header fields that the router uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
     /// The sender, as the packet says.
     pub source: Ipv4Addr,
     /// The receiver.
     pub destination: Ipv4Addr,
-    /// Same for all pieces of one datagram, absent when it is whole.
+    /// The protocol and IP id, which all fragments of a datagram share; `None` for an unfragmented packet.
     pub group: Option<u64>,
 }
 
 impl Head {
-    /// Reads the head; nothing if the bytes are not one whole IPv4 packet.
+    /// Parses the header. Returns `None` unless the bytes are exactly one IPv4 packet.
     pub fn parse(packet: &[u8]) -> Option<Self> {
         if packet.len() < HEADER_BYTES_MIN || packet[0] >> 4 != 4 {
             return None;
@@ -66,17 +65,17 @@ impl Head {
     }
 }
 
-/// How many there are of both; places are the nodes in turn, then the clients.
+/// Maps endpoint indices ("places") to addresses and back. Nodes come first, then clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Places {
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: usize,
-    /// Clients.
+    /// The number of clients.
     pub clients: usize,
 }
 
 impl Places {
-    /// The place that has an address.
+    /// The index of the endpoint that has `address`.
     pub fn of(self, address: Ipv4Addr) -> Option<usize> {
         let number = |base: Ipv4Addr| {
             let number = u32::from(address).checked_sub(u32::from(base))?;
@@ -87,7 +86,7 @@ impl Places {
         node.or_else(client)
     }
 
-    /// The address of a place.
+    /// The address of the endpoint at index `place`.
     pub fn address(self, place: usize) -> Ipv4Addr {
         place.checked_sub(self.nodes).map_or_else(|| node_address(place), client_address)
     }

@@ -10,9 +10,9 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Packets that wait for the disk.
+/// The maximum number of packets queued for the writer thread.
 const WAITING_MAX: usize = 4_096;
-/// The file's type: packets start with the IP header.
+/// The pcap link type `LINKTYPE_RAW`: packets start with the IP header.
 const RAW_IP: u32 = 101;
 const SNAP_BYTES: u32 = 65_535;
 
@@ -20,7 +20,7 @@ const SNAP_BYTES: u32 = 65_535;
 #[derive(Debug)]
 pub struct Capture {
     packets: SyncSender<(SystemTime, Box<[u8]>)>,
-    /// Packets that the file lacks.
+    /// Packets omitted from the file because the writer fell behind or failed.
     pub left_out: u64,
 }
 
@@ -68,7 +68,7 @@ fn write_all(mut file: impl Write, packets: &Receiver<(SystemTime, Box<[u8]>)>) 
         if write_packet(&mut file, at, &packet).is_err() {
             return;
         }
-        // Whenever no packet waits, all that came are on disk, so that the file can be read while it grows.
+        // Flush whenever the queue is empty, so that the file can be read while it grows.
         let mut failed = false;
         while let Ok((at, packet)) = packets.try_recv() {
             failed |= write_packet(&mut file, at, &packet).is_err();

@@ -1,4 +1,4 @@
-//! Processes, told from later ones with the same number, and all that live in a network namespace.
+//! Finds, signals and terminates the processes of a network namespace, allowing for PID reuse.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,18 +11,18 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use violet_cli_support::process::Status;
 
-/// What a process gets between being asked to end and being killed.
+/// The grace period between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A process, told from a later one with the same number by when it started.
+/// A process, identified by PID and start time because PIDs are reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Process {
-    /// Its number.
+    /// The process id.
     pub pid: i32,
-    /// When it started, in clock ticks since the machine did.
+    /// The start time, in clock ticks since boot.
     pub start_ticks: u64,
-    /// Whether it leads a process group of its own, which then ends with it.
+    /// Whether the process leads its own process group. Signals then go to the whole group.
     pub leads_group: bool,
 }
 
@@ -44,18 +44,18 @@ impl Process {
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        // A group may outlive its leader, but its number is only known to be ours while the leader is.
+        // A process group may outlive its leader, but its id is known to be ours only while the leader is alive.
         let target = Pid::from_raw(self.pid);
         let _ended_meanwhile = if self.leads_group { killpg(target, signal) } else { kill(target, signal) };
     }
 }
 
-/// A zombie has ended.
+/// The start time of a process, or `None` if it has exited. Zombies count as exited.
 fn start_ticks(pid: i32) -> Option<u64> {
     Status::of(pid).filter(|status| !status.has_ended()).map(|status| status.start_ticks)
 }
 
-/// Whatever lives in network namespaces with these inodes, except for the caller.
+/// All processes in the network namespaces with these inodes, except the caller.
 pub fn living_in(inodes: &BTreeSet<u64>) -> BTreeSet<Process> {
     let own = i32::try_from(std::process::id()).unwrap_or_default();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -67,14 +67,14 @@ pub fn living_in(inodes: &BTreeSet<u64>) -> BTreeSet<Process> {
     pids.filter(|pid| *pid != own).filter(lives_there).filter_map(|pid| Process::of(pid, false)).collect()
 }
 
-/// Asks processes to end, and kills those that do not and those that come in their place. Returns those that it asked,
-/// and those that are still there.
+/// Sends SIGTERM to the processes that `find` returns, and after a grace period SIGKILL to all that it still finds,
+/// including new ones. Returns the processes that got SIGTERM, and the survivors.
 pub fn end_all(find: impl Fn() -> BTreeSet<Process>) -> [BTreeSet<Process>; 2] {
     const ROUNDS_MAX: usize = 50;
     let asked = find();
     for process in &asked {
         process.signal(Signal::SIGTERM);
-        // A paused process handles the signal only when it goes on.
+        // A stopped process handles SIGTERM only after SIGCONT.
         process.signal(Signal::SIGCONT);
     }
     let until = Instant::now() + GRACE;

@@ -1,9 +1,9 @@
-//! The record of everything that a run makes outside its own process, and its removal by that record alone.
+//! Records the system resources that a run creates, and removes them using only that record.
 //!
-//! The record is a file in the run's directory. It is written before the first thing is made and again as things come
-//! to be, so that after `kill -9` it names at least what there is. Names carry the run's own name, namespaces their
-//! inode and processes their start time, so that what another program made later under the same name or number stays.
-//! Devices are listed for the reader only: a TUN device ends with the file that the emulator held open.
+//! The record is a file in the run's directory. It is written before the first resource is created and updated
+//! afterwards, so that after `kill -9` it lists at least everything that exists. Names include the run's name,
+//! namespaces have their inode and processes their start time, so cleanup spares anything that later reuses a name or
+//! PID. Devices are listed only for information: a TUN device disappears with the emulator's file descriptor.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,16 +19,16 @@ use serde::{Deserialize, Serialize};
 use crate::control::Socket;
 use crate::process::{self, Process};
 
-/// Where namespaces have names, so that `ip netns exec` finds them.
+/// The directory of named network namespaces, where `ip netns exec` finds them.
 pub const NAMED: &str = "/run/netns";
-/// Says which mount at [`NAMED`] was made by a run; there as long as that mount is.
+/// A marker file that identifies the mount at [`NAMED`] as created by a run. It is removed with that mount.
 const MARK: &str = "/run/violet-testbed.mount";
 const RECORD: &str = "made.json";
 /// A second copy of each run's record, for when the run's directory has been deleted under it.
 pub const COPIES: &str = "/run/violet-testbed";
 
-/// Gives the calling thread, and all that it starts, [`NAMED`] and [`COPIES`] of their own. What a run leaves there is gone
-/// with the last of them, however they end.
+/// Moves the calling thread into a new mount namespace with a private [`NAMED`] and [`COPIES`]. Their contents
+/// disappear once the thread and all its descendants have exited, even if they are killed.
 pub fn keep_private() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>)?;
@@ -44,9 +44,9 @@ pub fn keep_private() -> io::Result<()> {
 pub struct Namespace {
     /// The name under [`NAMED`].
     pub name: String,
-    /// The kernel's number for it, once it is there.
+    /// The namespace's inode, once it has been created.
     pub inode: Option<u64>,
-    /// The device in it.
+    /// The name of the namespace's TUN device.
     pub device: String,
 }
 
@@ -56,7 +56,7 @@ impl Namespace {
         Path::new(NAMED).join(&self.name)
     }
 
-    /// Its inode, if something is mounted at its place.
+    /// The inode of the namespace that is currently mounted at this path, if any.
     pub fn inode_now(&self) -> Option<u64> {
         let (here, above) = (fs::metadata(self.path()).ok()?, fs::metadata(NAMED).ok()?);
         (here.dev() != above.dev()).then(|| here.ino())
@@ -72,11 +72,11 @@ pub struct RunResources {
     pub directory: PathBuf,
     /// The emulator's process.
     pub emulator: Process,
-    /// The boot that this was in; another one left nothing.
+    /// The kernel's boot id during the run. Processes and namespaces of another boot need no cleanup.
     pub boot: String,
     /// Whether the directory of named namespaces was made by this run.
     pub directory_made: bool,
-    /// Whether that directory was made a mount of its own by this run, as `ip netns` does it.
+    /// Whether this run bind-mounted [`NAMED`] onto itself, as `ip netns` does.
     pub directory_mounted: bool,
     /// Whether the names of the namespaces have been taken for this run. Before that another program may take them.
     pub names_taken: bool,
@@ -94,7 +94,7 @@ impl RunResources {
         Self::read_file(&directory.join(RECORD))
     }
 
-    /// The second copies of all records that there are.
+    /// Reads all backup records in [`COPIES`].
     pub fn copies() -> Vec<Self> {
         let files = fs::read_dir(COPIES).into_iter().flatten().flatten();
         files.filter_map(|file| Self::read_file(&file.path()).ok().flatten()).collect()
@@ -110,16 +110,16 @@ impl RunResources {
         }
     }
 
-    /// Writes the record, whole or not at all, and its copy.
+    /// Writes the record and its backup copy, each atomically.
     pub fn write(&self) -> io::Result<()> {
         let text = serde_json::to_string_pretty(self).expect("plain fields have a JSON form") + "\n";
-        // Without the copy all is well as long as the directory is not deleted.
+        // A failure is ignored, because the copy is needed only if the run's directory is deleted.
         let _missed_seldom = fs::create_dir_all(COPIES).and_then(|()| replace(&self.copy(), &text));
         replace(&self.directory.join(RECORD), &text)
     }
 
-    /// The process is in the file's name, too: runs of one name may have been one after the other, or one was killed
-    /// before the name was its own.
+    /// The path of the backup copy. It includes the PID and start time, because successive runs may share a name, and a
+    /// run may be killed before it has reserved its name.
     fn copy(&self) -> PathBuf {
         let Process { pid, start_ticks, .. } = self.emulator;
         Path::new(COPIES).join(format!("{}-{pid}-{start_ticks}.json", self.run))
@@ -133,7 +133,7 @@ impl RunResources {
             let [ended, left] = process::end_all(|| self.processes());
             removal.removed.extend(ended.iter().map(|process| format!("process {}", process.pid)));
             removal.failed.extend(left.iter().map(|process| format!("process {} did not exit", process.pid)));
-            // Any `clean` removes a run whose directory is gone, so several may be at this record.
+            // Every `clean` removes runs whose directory is gone, so several may process this record concurrently.
             let _alone = hold_names();
             for namespace in &self.namespaces {
                 self.remove_namespace(namespace, &mut removal);
@@ -182,7 +182,7 @@ impl RunResources {
         match (namespace.inode, namespace.inode_now()) {
             (Some(made), Some(now)) => made == now,
             (None, Some(_)) => self.names_taken,
-            // A run that was killed in between leaves a file without a namespace.
+            // A run that was killed between reserving the name and mounting the namespace leaves a plain file.
             (_, None) => true,
         }
     }
@@ -193,7 +193,7 @@ impl RunResources {
             return;
         }
         if !self.owns(namespace) {
-            // A run that never had the names has left nothing there.
+            // This is no failure if the run never reserved its names, because it then created no namespace.
             if self.names_taken {
                 let left = format!("namespace {}: no longer owned by this run, skipped", namespace.name);
                 removal.failed.push(left);
@@ -212,8 +212,8 @@ impl RunResources {
 
     fn leave_named_directory(&self, removal: &mut Removal) {
         let is_empty = || fs::read_dir(NAMED).is_ok_and(|mut entries| entries.next().is_none());
-        // Other programs may have put namespaces there since, and then need it as it is. Of runs side by side the last
-        // one removes the mount, whichever made it.
+        // The mount must stay while other programs have namespaces in it. The last of several concurrent runs removes
+        // it, whichever created it.
         let is_ours = self.directory_mounted || is_marked();
         if is_ours && is_empty() && is_mount(NAMED) && umount2(NAMED, MntFlags::MNT_DETACH).is_ok() {
             let _not_marked = fs::remove_file(MARK);
@@ -225,7 +225,7 @@ impl RunResources {
     }
 }
 
-/// Puts a text into a file, whole or not at all.
+/// Replaces a file atomically, by renaming a temporary one.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     let new = file.with_extension("new");
     fs::write(&new, text)?;
@@ -235,18 +235,18 @@ fn replace(file: &Path, text: &str) -> io::Result<()> {
 /// What a removal did.
 #[derive(Debug, Default)]
 pub struct Removal {
-    /// What was there and is gone.
+    /// A description of each removed resource.
     pub removed: Vec<String>,
-    /// What is still there, and why.
+    /// Each resource that could not be removed, with the reason.
     pub failed: Vec<String>,
 }
 
-/// This boot's name.
+/// The kernel's boot id.
 pub fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
-/// Whether a directory is a mount of its own.
+/// Whether a directory is a mount point.
 pub fn is_mount(directory: &str) -> bool {
     mount_number(directory).is_some()
 }
@@ -265,7 +265,7 @@ pub fn hold_names() -> io::Result<fs::File> {
     Ok(above)
 }
 
-/// Notes that the mount at [`NAMED`] is the work of a run, for whichever run ends last.
+/// Marks the mount at [`NAMED`] as created by a run, so that the last run to end removes it.
 pub fn mark_mount() -> io::Result<()> {
     fs::write(MARK, mark())
 }

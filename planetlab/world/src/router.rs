@@ -1,15 +1,14 @@
 //! The router: one thread that reads packets from all devices, asks the link model what becomes of each, and writes
 //! them to their receivers' devices when they are due.
 //!
-//! While packets are under way the thread wakes every [`TICK`], reads what came and releases what is due; waking for
-//! each packet would burn a processor on context switches and starve the nodes. A packet is read half a tick late on
-//! average and would be released half a tick late. So it counts as come half a tick before the look that found it, and
-//! leaves up to half a tick early: the error is centred. With nothing under way the thread blocks. It runs with
-//! real-time priority where that is allowed, because a starved router adds delay. It sleeps in every round, so that it
-//! starves no other process.
+//! While packets are in flight, the thread wakes every [`TICK`], reads new packets and releases due ones. Waking per
+//! packet would spend a CPU on context switches and starve the nodes. Reading and releasing would each be half a tick
+//! late on average, so packets are backdated by half a tick and released up to half a tick early, which centres the
+//! error. With nothing in flight, the thread blocks. It takes real-time priority where allowed, because a starved
+//! router adds delay, and sleeps in every round so that it starves no other process.
 //!
-//! Everything happens in this thread, orders too, so nothing is locked. What is not from a node's own address to
-//! another node of the network is dropped and counted: nothing gets out.
+//! Control requests run on this thread too, so there are no locks. Packets with a forged source or a destination
+//! outside the emulated network are dropped and counted.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -38,26 +37,27 @@ use crate::packet::{self, Head, Places};
 use crate::pcap::Capture;
 use crate::system;
 
-/// How often the router looks while packets are under way. Measured: longer ticks show as error, shorter ones as load.
+/// The polling interval while packets are in flight. In measurements, longer ticks added delay error and shorter ones
+/// CPU load.
 pub const TICK: Duration = Duration::from_micros(250);
 /// A round that took longer than a tick still sleeps this long, so that real-time priority never becomes a spin.
 const SLEEP_MIN: Duration = Duration::from_micros(40);
-/// Above the usual thread, below what the kernel itself needs.
+/// The router's `SCHED_FIFO` priority: above normal threads, below the kernel's own real-time threads.
 const PRIORITY: i32 = 10;
-/// Packets under way at most: at 1,500 bytes about 400 MB. More are dropped and counted.
+/// The maximum number of packets in flight: about 400 MB at 1,500 bytes each. Further ones are dropped and counted.
 const QUEUED_MAX: usize = 262_144;
-/// Packets read from one device in one look, so that one flood does not hold up the others.
+/// The maximum number of packets read from one device per poll, so that a flood does not delay the other devices.
 const READ_BATCH: usize = 64;
-/// Looks at all devices in one round while they have more.
+/// The maximum number of polls per round while devices still have packets.
 const LOOKS_MAX: usize = 8;
-/// Buffers kept for later packets.
+/// The maximum number of packet buffers kept for reuse.
 const SPARE_MAX: usize = 16_384;
 /// Longest packet of a TUN device.
 const PACKET_BYTES_MAX: usize = 65_535;
-/// Wakes the router out of a wait: the number that no device has.
+/// The epoll token of the eventfd that wakes the router. It differs from every device index.
 const BELL: u64 = u64::MAX;
 
-/// What a router can be told.
+/// A control request to the router thread.
 enum Order {
     Change(Control),
     Show,
@@ -68,13 +68,13 @@ enum Order {
 
 type Answer = Result<Value>;
 
-/// Something that the timeline had for this moment.
+/// A timeline command that has become due.
 pub struct Event {
     /// When it was done, since the run began.
     pub at: Duration,
-    /// What.
+    /// The command.
     pub control: Control,
-    /// What came of it; nothing yet if it is about processes, which the receiver of this event has to do.
+    /// The command's result, or `None` if it acts on processes, in which case the event's receiver must execute it.
     pub outcome: Option<Result<()>>,
 }
 
@@ -87,7 +87,7 @@ pub struct Router {
     pub real_time: Option<String>,
 }
 
-/// Gives orders to a router from any thread.
+/// A handle that sends control requests to the router from any thread.
 #[derive(Clone)]
 pub struct Remote {
     orders: Sender<(Order, SyncSender<Answer>)>,
@@ -95,8 +95,7 @@ pub struct Remote {
 }
 
 impl Router {
-    /// Starts to route between devices. Time in `links` is counted from now. What its timeline does is told by
-    /// `events`.
+    /// Starts the router thread. The timeline of `links` starts now, and its commands are reported on `events`.
     pub fn start(devices: Vec<File>, links: Links, events: Sender<Event>) -> io::Result<Self> {
         let bell = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?);
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
@@ -116,7 +115,7 @@ impl Router {
         Ok(Self { orders, bell, thread, real_time })
     }
 
-    /// A handle that gives orders.
+    /// Returns a handle for control requests.
     pub fn remote(&self) -> Remote {
         Remote { orders: self.orders.clone(), bell: Arc::clone(&self.bell) }
     }
@@ -134,17 +133,17 @@ impl Router {
 }
 
 impl Remote {
-    /// Changes links, at once.
+    /// Applies a link command immediately.
     pub fn change(&self, control: Control) -> Answer {
         self.give(Order::Change(control))
     }
 
-    /// What was changed, and what became of the packets of each link.
+    /// The active changes, as commands, and each link's packet counters.
     pub fn show(&self) -> Answer {
         self.give(Order::Show)
     }
 
-    /// The report at this moment.
+    /// The router's current statistics, as JSON.
     pub fn report(&self) -> Answer {
         self.give(Order::Report)
     }
@@ -163,12 +162,12 @@ impl Remote {
     }
 }
 
-/// A packet under way. Ordered by when it is due, then by when it came, so that equal times keep their order.
+/// A packet in flight. Ordered by due time and then by sequence number, so that ties keep their order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct UnderWay {
     due: Duration,
     number: u64,
-    /// When it has passed the queues before limited rates.
+    /// When the packet leaves the last rate limiter's queue.
     left_at: Duration,
     from: usize,
     to: usize,
@@ -192,10 +191,10 @@ struct Routing {
     spare: Vec<Vec<u8>>,
     account: Account,
     captures: Vec<Option<Capture>>,
-    /// When the devices were last looked at, and the moment that the packets found then count as come.
+    /// When the devices were last polled. `came` is the send time assigned to the packets of that poll.
     looked: Duration,
     came: Duration,
-    /// How long a packet found by this look may have waited beyond the tick.
+    /// The read lag of the current poll: how far the time since the previous one exceeded a tick.
     unseen: Duration,
     ready: Vec<EpollEvent>,
     buffer: Box<[u8]>,
@@ -260,7 +259,7 @@ impl Routing {
         thread::sleep(rest.max(SLEEP_MIN));
     }
 
-    /// Reads what came. Waits for it if nothing is under way.
+    /// Polls the devices and control requests. Blocks unless `ticking`, which means that packets are in flight.
     fn look(&mut self, ticking: bool) {
         let timeout = if ticking { EpollTimeout::ZERO } else { self.wait_max() };
         let mut ready = std::mem::take(&mut self.ready);
@@ -284,7 +283,7 @@ impl Routing {
         self.ready = ready;
     }
 
-    /// Notes the time of a look, and how long a packet may have waited for it.
+    /// Records the time and the read lag of a poll.
     fn stamp(&mut self, ticking: bool) {
         let now = self.now();
         if ticking {
@@ -297,14 +296,14 @@ impl Routing {
         self.looked = now;
     }
 
-    /// How long the router may sleep with nothing under way: to the timeline's next event.
+    /// The epoll timeout of an idle router: the time until the next timeline event.
     fn wait_max(&self) -> EpollTimeout {
         let Some(next) = self.links.next_event() else { return EpollTimeout::NONE };
         let millis = next.saturating_sub(self.now()).as_millis() + 1;
         EpollTimeout::from(u16::try_from(millis).unwrap_or(u16::MAX))
     }
 
-    /// Reads one device; whether it may have more.
+    /// Reads a batch of packets from one device. Returns whether it may have more.
     fn read(&mut self, place: usize) -> bool {
         let mut buffer = std::mem::take(&mut self.buffer);
         let mut packets = 0;
@@ -344,8 +343,8 @@ impl Routing {
         }
     }
 
-    /// Asks the link model what becomes of a packet. A packet that is too long is answered at once: the router that
-    /// refuses it is near.
+    /// Passes a packet through the link model and queues its deliveries. The ICMP error for an oversized packet has no
+    /// delay, as if it came from a nearby router.
     fn send(&mut self, from: usize, to: usize, packet: &[u8], group: Option<u64>) {
         let parcel = Parcel { bytes: packet.len(), group };
         match self.links.send(self.came, from, to, parcel) {
@@ -380,7 +379,7 @@ impl Routing {
         self.account.queued_max = self.account.queued_max.max(self.queue.len());
     }
 
-    /// Writes what is due, up to half a tick early.
+    /// Delivers the packets that are due, up to half a tick early.
     fn release(&mut self) {
         let mut now = self.now();
         while let Some(Reverse(first)) = self.queue.peek() {
@@ -406,7 +405,7 @@ impl Routing {
                 self.account.delivered += 1;
                 self.account.damaged += u64::from(parcel.damaged);
             }
-            // With a bit of the version flipped it is no IP packet any more.
+            // The device rejects a packet whose IP version field was corrupted.
             Err(_) if parcel.damaged => self.account.drop("damaged beyond delivery"),
             Err(_) => self.account.drop("receiver's device refused it"),
         }
@@ -428,7 +427,7 @@ impl Routing {
         Ok(())
     }
 
-    /// Puts what waits before a limited rate back into its queue, because the rate may be another one now.
+    /// Requeues the packets that wait in rate limiters, because the rates may have changed.
     fn wait_again(&mut self) {
         let now = self.now();
         if !self.queue.iter().any(|Reverse(parcel)| now < parcel.left_at) {
@@ -492,7 +491,7 @@ impl Routing {
     }
 }
 
-/// What the calling thread has used of a processor.
+/// The CPU time that the calling thread has used.
 pub fn processor_time() -> Duration {
     let used = getrusage(UsageWho::RUSAGE_THREAD).map(|usage| usage.user_time() + usage.system_time());
     used.map_or(Duration::ZERO, |used| {

@@ -1,4 +1,4 @@
-//! One run from the first namespace to the last: the world, the router and the control socket, with their record.
+//! The lifecycle of an emulator run: creates, records and removes its namespaces, router and control socket.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ use crate::router::{Event, Remote, Router};
 pub const DESCRIPTION: &str = "emulator.json";
 const RUN_NAME_BYTES_MAX: usize = 32;
 
-/// Where a run keeps its things and what it is called.
+/// The paths and the name of a run.
 #[derive(Debug, Clone)]
 pub struct Place {
     /// The run's directory.
@@ -40,7 +40,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// Checks a place. Without a name the run gets one from its process and the time.
+    /// Validates the run's name and creates its directory. The default name derives from the PID and the time.
     pub fn new(directory: &Path, control: Option<&PathBuf>, run: Option<&String>) -> Result<Self> {
         let run = run.cloned().unwrap_or_else(any_name);
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
@@ -50,7 +50,7 @@ impl Place {
         fs::create_dir_all(directory).with_context(|| format!("--dir {}", directory.display()))?;
         let directory = directory.canonicalize().with_context(|| format!("--dir {}", directory.display()))?;
         let control = control.cloned().unwrap_or_else(|| directory.join("control"));
-        // `clean` may be called from elsewhere.
+        // The path must be absolute, because `clean` may run in another working directory.
         let control = std::path::absolute(&control).context("--control")?;
         Ok(Self { directory, control, run })
     }
@@ -79,7 +79,7 @@ impl Place {
         })
     }
 
-    /// Holds the directory for this process. Refuses one in which another run is, or has left things.
+    /// Locks the run's directory. Fails if another run is using it or has exited without cleaning up.
     fn lock(&self) -> Result<File> {
         let place = self.directory.display();
         let lock = File::create(self.directory.join("lock")).with_context(|| place.to_string())?;
@@ -109,31 +109,31 @@ impl Place {
 fn any_name() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    // A process may have several, as tests do.
+    // The counter distinguishes several runs in one process, as in tests.
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     format!("r{:x}x{:x}x{number:x}", std::process::id(), since.subsec_millis())
 }
 
-/// A run that is up. Whatever ends it, a panic too, removes what it made.
+/// A running emulated network. Dropping it, even in a panic, removes its resources.
 pub struct Session {
     place: Place,
     resources: RunResources,
     nodes: usize,
     roster: Roster,
     about: Vec<String>,
-    /// There until the run ends.
+    /// `None` once the session is closed.
     running: Option<Running>,
     _lock: File,
 }
 
 struct Running {
     router: Router,
-    /// Does and tells what the timeline says.
+    /// The thread that logs timeline events and executes those that act on processes.
     narrator: JoinHandle<()>,
 }
 
 impl Session {
-    /// Makes everything and starts to route. If that fails, what was made is removed again.
+    /// Creates the namespaces, the router and the control socket. Cleans up on failure.
     pub fn open(place: Place, links: Links) -> Result<Self> {
         needs_root().map_err(anyhow::Error::msg)?;
         let lock = place.lock()?;
@@ -182,10 +182,10 @@ impl Session {
         &self.resources.namespaces
     }
 
-    /// Changes links, at once.
+    /// Parses a link command and applies it immediately.
     ///
     /// # Errors
-    /// It is no such command, or the router has ended.
+    /// The command is invalid or rejected, or the router has stopped.
     pub fn change(&self, command: &str) -> Result<()> {
         let control = Control::parse(command, &self.roster)?;
         self.router().remote().change(control).map(drop)
@@ -196,7 +196,7 @@ impl Session {
         self.nodes
     }
 
-    /// What is known about the network, a line each.
+    /// The descriptions of the preset and the scenario, one line each.
     pub fn about(&self) -> &[String] {
         &self.about
     }
@@ -206,7 +206,7 @@ impl Session {
         &self.running.as_ref().expect("it is there until the run ends").router
     }
 
-    /// Where the run is.
+    /// The run's paths and name.
     pub fn place(&self) -> &Place {
         &self.place
     }
@@ -217,13 +217,13 @@ impl Session {
         self.resources.write().with_context(|| self.place.directory.display().to_string())
     }
 
-    /// Ends whatever runs in the world, then the world.
+    /// Terminates all processes in the emulated network and removes it. Returns the cleanup result and the final report.
     pub fn close(mut self) -> (Removal, Result<Report>) {
         let running = self.running.take().expect("a run ends once");
         self.end(running)
     }
 
-    /// The router runs on until processes had the chance to say goodbye.
+    /// Removes the resources. The router stops last, so that processes can still communicate while they shut down.
     fn end(&self, Running { router, narrator }: Running) -> (Removal, Result<Report>) {
         let device_drops = namespaces::device_drops(&self.resources.namespaces);
         let removal = self.resources.remove();
@@ -249,7 +249,7 @@ pub fn needs_root() -> Result<(), String> {
     if !Path::new("/dev/net/tun").exists() {
         return Err("needs /dev/net/tun: load the `tun` kernel module or create the device node".into());
     }
-    // In a container root may be refused both; a thread of its own tries, so that nothing here changes.
+    // A container may deny even root TUN devices and namespaces. Testing on a temporary thread leaves this one unchanged.
     let tried = std::thread::spawn(|| {
         fs::OpenOptions::new().read(true).write(true).open("/dev/net/tun")?;
         nix::sched::unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)?;
@@ -277,7 +277,7 @@ fn describe(place: &Place, resources: &RunResources, places: Places, entries: &[
     json!({"run": place.run, "control": place.control, "nodes": nodes, "clients": clients})
 }
 
-/// Tells what the timeline did, and does what is about processes, for which the router has no time.
+/// Logs a timeline event. Process faults are executed here first, because they are too slow for the router thread.
 fn narrate(event: Event, machines: &Machines) {
     let Event { at, control, outcome } = event;
     let outcome = outcome.unwrap_or_else(|| machines.execute(&control).map(drop));

@@ -47,7 +47,7 @@ nix::ioctl_write_ptr_bad!(set_mtu, libc::SIOCSIFMTU, Request);
 nix::ioctl_write_ptr_bad!(set_queue, libc::SIOCSIFTXQLEN, Request);
 nix::ioctl_write_ptr_bad!(set_flags, libc::SIOCSIFFLAGS, Request);
 
-/// What a device is given.
+/// The configuration of a TUN device.
 #[derive(Debug, Clone, Copy)]
 pub struct Device<'a> {
     /// Its name, unique within its namespace.
@@ -58,12 +58,12 @@ pub struct Device<'a> {
     pub netmask: Ipv4Addr,
     /// Longest packet.
     pub mtu: u32,
-    /// Packets that wait for the router before the kernel drops.
+    /// The length of the transmit queue, beyond which the kernel drops packets.
     pub queue_packets: u32,
 }
 
-/// Makes a TUN device in the namespace of the calling thread and switches it on. The device lives as long as the
-/// file that is returned, which does not block.
+/// Creates a TUN device in the calling thread's namespace and brings it up. The device lives as long as the returned
+/// non-blocking file.
 pub fn open_tun(device: &Device<'_>) -> io::Result<File> {
     let tun =
         OpenOptions::new().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
@@ -101,13 +101,13 @@ fn switch_on(socket: &OwnedFd, device: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// A socket that only carries device requests.
+/// Opens a socket that serves only for device ioctls.
 fn any_socket() -> io::Result<OwnedFd> {
     use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
     Ok(socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?)
 }
 
-/// Gives the calling thread real-time priority, first in first out. Threads and processes that it starts do not get it.
+/// Gives the calling thread `SCHED_FIFO` priority. Threads and processes that it starts do not inherit it.
 pub fn take_real_time_priority(priority: i32) -> io::Result<()> {
     // SAFETY: the structure has only integers. musl's has more of them than the priority.
     let mut parameters: libc::sched_param = unsafe { std::mem::zeroed() };
@@ -118,13 +118,13 @@ pub fn take_real_time_priority(priority: i32) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Puts the calling thread before all others that have no real-time priority, where that is allowed.
+/// Sets the calling thread's nice value to -20. Returns whether that was permitted.
 pub fn take_highest_niceness() -> bool {
     // SAFETY: the call takes no memory; 0 means the calling thread.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, -20) == 0 }
 }
 
-/// Asks for a receive buffer beyond the system's limit, which root may. A socket that may not keeps what it has.
+/// Sets the receive buffer size with `SO_RCVBUFFORCE`, which lets root exceed the system's limit. Failure is ignored.
 pub fn force_receive_buffer(socket: &UdpSocket, bytes: i32) {
     let size = size_of::<i32>() as libc::socklen_t;
     // SAFETY: the option's value is an integer of the stated size that outlives the call.
