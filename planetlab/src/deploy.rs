@@ -1,10 +1,9 @@
-//! `violet-testbed deploy`: brings the programs to the hosts.
+//! `violet-testbed deploy`: uploads the binaries to the hosts.
 //!
-//! A release is a directory `releases/<hash>` in the host's directory, named by the hash of what is in it, so a host
-//! that has it needs nothing but one round trip. A host without it gets one compressed tar stream over its master
-//! connection. The stream is unpacked beside the releases, renamed when it is whole, and the link `current` is switched
-//! to it. The release before stays for a way back; older ones go. Whatever goes wrong on the way leaves no half
-//! release.
+//! A release is a directory `releases/<hash>`, named by its content hash, so an up-to-date host costs one round trip. A
+//! host that lacks it gets one compressed tar stream over its SSH master connection. The stream is unpacked into a
+//! temporary directory and renamed when complete, so a failure leaves no partial release. The symlink `current` is then
+//! switched. The previous release is kept for rollback, and older ones are deleted.
 //!
 //! The programs should be static, so that they run whatever libraries a host has: `--build` builds them so.
 
@@ -28,7 +27,7 @@ const HASH_DIGITS: usize = 16;
 /// How long an upload may take: a few MB at some 30 kB/s.
 const UPLOAD_DEADLINE: Duration = Duration::from_secs(180);
 
-/// Describes the sub-command.
+/// Defines the subcommand and its arguments.
 #[must_use]
 pub fn command() -> Command {
     Command::new("deploy")
@@ -51,7 +50,7 @@ pub fn command() -> Command {
         .arg(force())
 }
 
-/// The flag that takes a host's lock over.
+/// The `--force` flag, which overrides another user's lock on a host.
 #[must_use]
 pub fn force() -> Arg {
     Arg::new("force").long("force").help("Override another user's lock on a host.").action(ArgAction::SetTrue)
@@ -60,7 +59,7 @@ pub fn force() -> Arg {
 /// Runs the sub-command.
 ///
 /// # Errors
-/// One line, when there is nothing to deploy or the inventory is wrong. Hosts that fail are named, and the status is 1.
+/// The binaries are missing or the inventory is invalid. Failures on hosts are printed instead, and give exit status 1.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let inventory = Inventory::from_matches(matches)?;
     if matches.get_flag("build") {
@@ -107,10 +106,10 @@ enum Done {
     Unchanged,
 }
 
-/// Programs, named, and packed when the first host needs them.
+/// The binaries to deploy, identified by their hash. They are packed when the first host needs them.
 struct Release {
     hash: String,
-    /// `uname -m` of the hosts on which they run.
+    /// The binaries' architecture, as `uname -m` prints it.
     machine: &'static str,
     bytes: u64,
     stage: TemporaryDirectory,
@@ -119,7 +118,7 @@ struct Release {
 }
 
 impl Release {
-    /// Packs the programs of a directory.
+    /// Strips, checks and hashes the binaries of `directory` in a staging directory.
     fn of(directory: &Path) -> Result<Self> {
         let stage = TemporaryDirectory::new(tempfile::tempdir).context("temporary directory")?;
         let mut programs = Vec::new();
@@ -161,7 +160,7 @@ impl Release {
     }
 }
 
-/// A program without symbols, which are most of its size. Where there is no `strip` it goes as it is.
+/// Copies a binary without its symbols, which are most of its size. Falls back to a plain copy if `strip` fails.
 fn strip(program: &Path, to: &Path) -> Result<()> {
     let stripped = std::process::Command::new("strip").arg("-o").arg(to).arg(program).output();
     if stripped.is_ok_and(|output| output.status.success()) {
@@ -175,7 +174,7 @@ fn pack(directory: &Path, programs: &[&str]) -> Result<Vec<u8>> {
     let output = std::process::Command::new("tar")
         .arg("-C")
         .arg(directory)
-        // All hosts wait for this. Better packing than -3 takes more than twice as long and saves a twentieth.
+        // All uploads wait for this. Stronger compression than -3 takes over twice as long and saves only 5 %.
         .args(["--use-compress-program", "gzip -3", "-cf", "-"])
         .args(programs)
         .output();
@@ -184,7 +183,7 @@ fn pack(directory: &Path, programs: &[&str]) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// The little that has to be known about a program before it is sent around the world.
+/// The properties of an ELF binary that are checked before it is uploaded.
 struct Elf {
     machine: &'static str,
     is_static: bool,
@@ -219,8 +218,8 @@ fn triple() -> String {
     format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
 }
 
-/// Where cargo puts what `--build` builds. Cargo itself is asked: a folder above, a variable and its configuration have
-/// a say in it.
+/// The output directory of `--build`. It comes from `cargo metadata`, because it depends on the workspace, the
+/// environment and Cargo's configuration.
 fn built_dir() -> PathBuf {
     let asked = std::process::Command::new("cargo")
         .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
@@ -279,10 +278,10 @@ fn deploy(fleet: &Fleet, host: &Host, release: &Release, is_forced: bool) -> Res
     }
 }
 
-/// Removes what an upload left that ended with its host.
+/// A shell command that removes partial uploads left by a host crash.
 const REMOVE_HALF: &str = "rm -rf \"$D/releases/.new-\"*\n";
 
-/// Says whether the release is there, what kind of machine it is, and what runs are going on.
+/// A script that prints the release's state (`absent`, `there` or `current`), `uname -sm`, and the runs in progress.
 fn look_script(host: &Host, release: &Release) -> String {
     format!(
         "D={}\nH={}\n{}{}",
@@ -298,7 +297,8 @@ uname -sm
     )
 }
 
-/// Unpacks the stream on standard input. It gets its name when it is whole, so a half one is never taken for a release.
+/// A script that unpacks a release from stdin. It renames the directory last, so a partial upload never counts as a
+/// release.
 fn unpack_script(release: &Release) -> String {
     format!(
         "H={}\n{}",
@@ -316,7 +316,7 @@ mv "$new" "$D/releases/$H" || give_up "$D/releases/$H: cannot be created"
     )
 }
 
-/// Makes the release the current one and keeps the one that was; `mv -T` replaces the link in one step.
+/// A script that atomically points `current` at the release (`mv -T`), and deletes all others but the previous one.
 fn switch_script(release: &Release) -> String {
     format!(
         "H={}\n{}",

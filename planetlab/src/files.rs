@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::de::DeserializeOwned;
 
-/// Writes a file and the folders above it; under another name first, so that no reader finds half a file.
+/// Writes a file atomically by renaming a temporary one. Creates missing parent directories.
 ///
 /// # Errors
 /// The file that could not be written.

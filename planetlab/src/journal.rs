@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::files;
 
-/// Its name in the directory.
 const FILE: &str = "trial.json";
 
 /// The observations of one trial. Rates are IP bytes per second between all sites.
@@ -43,9 +42,9 @@ pub struct WriteCost {
 /// The wait for idle traffic after a load.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The load.
+    /// The name of the preceding load.
     pub after: String,
-    /// When the first idle window began, if there was one.
+    /// The time from the end of the load to the start of the first idle window; `None` if the wait timed out.
     pub idle_after_seconds: Option<f64>,
     /// The rate in the last window.
     pub rate: f64,
@@ -59,7 +58,7 @@ impl Journal {
         files::write(&directory.join(FILE), &serde_json::to_vec_pretty(self)?)
     }
 
-    /// `None` if no trial has written one.
+    /// Reads the directory's journal. Returns `None` if no trial has written one.
     pub fn load(directory: &Path) -> Result<Option<Self>> {
         let file = directory.join(FILE);
         file.exists().then(|| files::read_json(&file)).transpose()

@@ -1,9 +1,8 @@
-//! `violet-testbed logs`: what all nodes said, in one file, in the order in which it happened.
+//! `violet-testbed logs`: merges the logs of all nodes into one file, sorted by time.
 //!
-//! Each host's log comes over its master connection, whether its node runs or has crashed. The hosts' clocks differ, so
-//! each is compared with this machine's first ([`crate::remote::ClockOffset`]), and times are corrected by how far it
-//! is ahead. Two lines of different hosts are in the right order as far as their clocks could be measured: to within
-//! half a round trip each, which is printed.
+//! Each log is downloaded over SSH, even if its node has crashed. Timestamps are corrected by the host's measured clock
+//! offset ([`crate::remote::ClockOffset`]). Each offset is accurate to half an RTT, which is printed, and limits how
+//! well lines of different hosts can be ordered.
 
 use crate::inventory::{Host, Inventory, args, at_once, local_dir};
 use crate::memory;
@@ -16,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long one host's log may take to come.
+/// The timeout for downloading one host's log.
 const PULL_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Describes the sub-command.
+/// Defines the subcommand and its arguments.
 #[must_use]
 pub fn command() -> Command {
     Command::new("logs")
@@ -57,7 +56,7 @@ pub fn command() -> Command {
 /// Runs the sub-command.
 ///
 /// # Errors
-/// One line for bad input. Hosts that fail are named, the rest is written, and the status is 1.
+/// Invalid input or a local failure. Failures on hosts are printed instead, and give exit status 1.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let mut inventory = Inventory::from_matches(matches)?;
     if let Some(names) = matches.get_many::<String>("node") {
@@ -100,7 +99,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     Ok(ExitCode::from(u8::from(!tell_failures(&results))))
 }
 
-/// A host's log and how to read its times.
+/// A host's log and clock offset.
 struct Pulled {
     clock: ClockOffset,
     log: String,
@@ -111,7 +110,7 @@ fn pull(fleet: &Fleet, host: &Host, bytes: u64) -> Result<Pulled, HostError> {
         "D={}\n[ -e \"$D/node/node.log\" ] || {{ echo 'no node log found; start the node first' >&2; exit 1; }}\ntail -c {bytes} \"$D/node/node.log\"",
         quoted(&host.dir)
     );
-    // The log comes first: it makes the connection, over which the clock is measured without the cost of making one.
+    // Downloading the log first opens the SSH connection, so the clock measurement does not pay for that.
     let log = fleet.run(host, &script, &[], PULL_DEADLINE)?;
     let clock = fleet.clock_offset(host, SHORT_DEADLINE)?;
     Ok(Pulled { clock, log: String::from_utf8_lossy(&log.stdout).into_owned() })

@@ -1,5 +1,5 @@
-//! Each node's resident memory over time. Its keeper samples `/proc` into a file on the host, which costs the node and
-//! the network nothing. `run`, `latency` and `logs` copy a summary to `DIR/memory/`, for the report.
+//! Each node's resident memory over time. Its supervisor samples `/proc` into a file on the host, which costs the node
+//! and the network nothing. `run`, `latency` and `logs` copy a summary to `DIR/memory/`, for the report.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,9 +18,9 @@ use crate::{files, when};
 pub const INTERVAL: Duration = Duration::from_secs(2);
 /// A summary has at most this many samples, which is more than a chart has pixels.
 pub const SAMPLES_MAX: usize = 600;
-/// The directory of the samples below a node's, and of the summaries below the local one.
+/// The name of the subdirectory for samples (on a host) and for summaries (locally).
 pub const DIRECTORY: &str = "memory";
-/// A host keeps two files of this size. Each holds more than a day.
+/// The size at which the sample file is rotated, after more than a day. One previous file is kept.
 const FILE_BYTES_MAX: u64 = 2 << 20;
 const FILES: [&str; 2] = ["previous", "current"];
 
@@ -32,7 +32,7 @@ pub type Traces = BTreeMap<String, Vec<Sample>>;
 pub struct Sample {
     /// When it was taken.
     pub unix_seconds: u64,
-    /// It changes with a restart.
+    /// The node's PID, whose changes reveal restarts.
     pub pid: i32,
     /// The resident set size.
     pub mib: f64,
@@ -73,7 +73,7 @@ fn append(node_dir: &Path, Sample { unix_seconds, pid, mib }: Sample) -> io::Res
     if file.metadata()?.len() < FILE_BYTES_MAX { Ok(()) } else { fs::rename(current, previous) }
 }
 
-/// Reads a node's samples. If they are too many, the highest of each stretch stands for it.
+/// Reads a node's samples, and downsamples them to at most [`SAMPLES_MAX`] by keeping the peak of each interval.
 pub fn summary(node_dir: &Path) -> Summary {
     let text = FILES
         .map(|name| fs::read_to_string(node_dir.join(DIRECTORY).join(name)).unwrap_or_default())

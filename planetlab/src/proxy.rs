@@ -1,10 +1,9 @@
 //! `violet-testbed proxy`: an emulated wide-area network for UDP on loopback, without root.
 //!
-//! Node number k listens on 127.0.0.k and says that it is 127.128.0.k, its alias. The proxy has a socket on each alias.
-//! It passes a datagram to an alias on to the node behind it, if and when the link model says so. It sends from the
-//! sender's alias, so that the receiver answers through the proxy as well. Every sender that is not a node is a client,
-//! placed as c1. A client has an alias of its own for as long as it is among those that asked last; so a replica that
-//! answers the client directly works too.
+//! Node k listens on 127.0.0.k and advertises its alias 127.128.0.k, on which the proxy has a socket. The proxy
+//! forwards each datagram for an alias to the node behind it, subject to the link model. It sends from the sender's
+//! alias, so that replies pass through the proxy too. Any other sender is a client, located at c1. Recently active
+//! clients have their own aliases, so a replica can also reply to them directly.
 //!
 //! Deliberately not here: TCP, IP fragments (the model counts them, so a 10 KB datagram is as fragile as seven packets)
 //! and ICMP. A damaged datagram is dropped, as its checksum would have it. `emulate` has all of these, and is more
@@ -34,14 +33,14 @@ use crate::emulate::client::{self, Client, Ending, Signals};
 use violet_world::control::{self, Socket};
 use violet_world::{Account, Links, TICK, processor_time};
 
-/// Clients that have an alias at once; the one that was silent longest loses it to a new one.
+/// The maximum number of client aliases. A new client evicts the least recently active one.
 const CLIENTS_MAX: usize = 512;
-/// Datagrams under way at most.
+/// The maximum number of datagrams in flight. Further ones are dropped and counted.
 const QUEUED_MAX: usize = 65_536;
 const DATAGRAM_BYTES_MAX: usize = 65_535;
-/// Datagrams read from one socket in one look.
+/// The maximum number of datagrams read from one socket per poll.
 const READ_BATCH: usize = 64;
-/// How long the proxy waits with nothing under way before it looks whether it is to stop.
+/// The epoll timeout of an idle proxy, after which it checks the timeline and the stop flag.
 const WAIT_MILLIS: u8 = 50;
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
@@ -53,7 +52,7 @@ Start node K with
 
 Clients use DIR/servers.txt. `violet-testbed control --dir DIR …` changes links.";
 
-/// Describes `proxy`.
+/// Defines the `proxy` subcommand.
 pub fn command() -> Command {
     let command = Command::new("proxy")
         .about(
@@ -71,7 +70,7 @@ pub fn command() -> Command {
     LinkArguments::add_to(command)
 }
 
-/// Does `proxy`.
+/// Runs `proxy`.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let arguments = LinkArguments::read(matches)?;
     control::check(&arguments.control)?;
@@ -104,7 +103,7 @@ fn watch(
     let mut client = Client::start(words, &[])?;
     Ok(thread::spawn(move || {
         let ending = client::wait(&mut client, end, &signals, || Ok(()));
-        // The network is there until the command has said goodbye.
+        // Keep forwarding until the command has exited, so that it can shut down cleanly.
         if let (Some(client), Ok(Ending::Interrupted(_)) | Err(_)) = (&mut client, &ending) {
             client.end();
         }
@@ -137,7 +136,7 @@ fn listen(control: &Path, shared: Arc<Mutex<Shared>>) -> Result<Socket> {
         match command {
             "stats" => {
                 let queued = shared.queued;
-                // Only the proxy's own thread can tell what it used; at the end it does.
+                // Only the proxy thread can measure its CPU time, so only the final report has it.
                 let report = shared.account.report(queued, start.elapsed(), Duration::ZERO);
                 Ok(serde_json::to_value(report)?)
             }
@@ -156,7 +155,7 @@ struct Shared {
     links: Links,
     account: Account,
     queued: usize,
-    /// Whether rates may have changed since the proxy last looked.
+    /// Whether a command may have changed rate limits, so that waiting datagrams must be requeued.
     has_changed: bool,
 }
 
@@ -172,7 +171,7 @@ impl Shared {
 }
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    // Nothing is left half done by a panic in between: both are plain data.
+    // Poisoning is harmless, because the links and counters are plain data.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -182,7 +181,7 @@ struct Alias {
     address: SocketAddrV4,
     /// The node or client behind it.
     real: SocketAddrV4,
-    /// Where it is in the link model.
+    /// The endpoint's index in the link model.
     place: usize,
     used: Instant,
 }
@@ -196,9 +195,9 @@ struct Due {
 struct UnderWay {
     from: Rc<UdpSocket>,
     to: SocketAddrV4,
-    /// Where both are in the link model.
+    /// The indices of sender and recipient in the link model.
     places: (usize, usize),
-    /// When it has passed the queues before limited rates.
+    /// When the datagram leaves the last rate limiter's queue.
     left_at: Duration,
     bytes: Vec<u8>,
 }
@@ -215,7 +214,7 @@ struct Proxy {
     next_number: u64,
     start: Instant,
     looked: Duration,
-    /// How long a datagram found by this look may have waited beyond the tick.
+    /// The read lag of the current poll: how far the time since the previous one exceeded a tick.
     unseen: Duration,
 }
 
@@ -282,7 +281,7 @@ impl Proxy {
             }
             let found = self.epoll.wait(&mut ready, if ticking { 0_u8 } else { WAIT_MILLIS }).unwrap_or(0);
             self.looked = self.start.elapsed();
-            // A look at a waiting proxy's sockets comes at once; a tick may come late.
+            // An idle proxy is woken at once by epoll, so only a late tick causes read lag.
             self.unseen = if ticking { self.looked.saturating_sub(before + TICK) } else { Duration::ZERO };
             for event in &ready[..found] {
                 self.read(usize::try_from(event.data()).unwrap_or(usize::MAX), &mut buffer);
@@ -303,7 +302,7 @@ impl Proxy {
         }
     }
 
-    /// Puts what waits before a limited rate back into its queue, if the rate may be another one now.
+    /// Requeues the datagrams that wait in rate limiters, if the rates may have changed.
     fn wait_again(&mut self) {
         let (mut shared, now) = (lock(&self.shared), self.looked);
         if !std::mem::take(&mut shared.has_changed) {
@@ -329,7 +328,7 @@ impl Proxy {
             match alias.socket.recv_from(buffer) {
                 Ok((length, SocketAddr::V4(from))) => self.take_in(from, index, &buffer[..length]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // The error tells of an earlier datagram of ours that found no receiver.
+                // An error here is an ICMP error for an earlier datagram that had no receiver.
                 Ok((_, SocketAddr::V6(_))) | Err(_) => {}
             }
         }
@@ -395,7 +394,7 @@ impl Proxy {
 fn bind(address: SocketAddrV4) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(address)?;
     socket.set_nonblocking(true)?;
-    // As much as the system gives without root.
+    // The kernel caps the size at `net.core.rmem_max`, which is acceptable.
     let _less_is_fine =
         nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES);
     Ok(socket)

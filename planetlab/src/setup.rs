@@ -25,7 +25,7 @@ pub struct Setup {
 /// What `on-host setup` prints.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HostSetup {
-    /// Equal on hosts that share a kernel.
+    /// The kernel's boot id, which reveals hosts that share a machine.
     pub boot_id: String,
     /// The kernel's name and release.
     pub kernel: String,
@@ -40,9 +40,9 @@ pub struct HostSetup {
 /// A running node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeSetup {
-    /// Of the running binary, which need not be the one deployed last.
+    /// The version of the running binary, which need not be the one deployed last.
     pub version: String,
-    /// From its flags and its environment, without those that the testbed derives.
+    /// The settings from the node's flags and environment, except those that the testbed derives.
     pub settings: BTreeMap<String, String>,
 }
 
@@ -59,7 +59,7 @@ impl Setup {
     pub fn gather(fleet: &Fleet, inventory: &Inventory, at_once: usize) -> Self {
         let answers = fleet.on_all(&inventory.all(), at_once, |host| fleet.query(host, "setup"));
         let hosts = answers.into_iter().filter_map(|(host, answer)| Some((host.name.clone(), answer.ok()?)));
-        // The emulator names its directory to its command, and a trial has it beside the inventory.
+        // `emulate` passes its directory in this variable. A trial keeps that directory beside the inventory.
         let named = std::env::var_os("VIOLET_TESTBED_DIR").map(PathBuf::from);
         let mut directories = named.into_iter().chain([inventory.path.with_file_name("world")]);
         Self {
@@ -73,12 +73,12 @@ impl Setup {
         self.hosts.keys().filter_map(|name| inventory.host(name)).collect()
     }
 
-    /// Writes it.
+    /// Saves the setup of the measurement `subject`.
     pub fn save(&self, directory: &Path, subject: Subject) -> Result<()> {
         files::write(&subject.file(directory), &serde_json::to_vec_pretty(self)?)
     }
 
-    /// `None` for a measurement of an earlier release.
+    /// Reads the setup of `subject`. Returns `None` if none was recorded, as by earlier releases.
     pub fn load(directory: &Path, subject: Subject) -> Result<Option<Self>> {
         let file = subject.file(directory);
         file.exists().then(|| files::read_json(&file)).transpose()

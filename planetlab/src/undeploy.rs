@@ -1,7 +1,7 @@
-//! `violet-testbed undeploy`: takes from the hosts what the testbed brought and made there.
+//! `violet-testbed undeploy`: removes the testbed's files from the hosts.
 //!
-//! That is the programs, the cluster's key, logs and what runs left; files that are not the testbed's stay, and so does
-//! everything on this machine. A host whose node or run is still going on is left as it is.
+//! It removes the binaries, the cluster key, logs and run results, and keeps other files and everything on this
+//! machine. A host is left unchanged if its node has not been stopped or a run is in progress.
 
 use crate::campaign::runs_script;
 use crate::deploy::force;
@@ -11,7 +11,8 @@ use anyhow::Result;
 use clap::{ArgMatches, Command};
 use std::process::ExitCode;
 
-/// Follows the script that prints the runs that are going on. The directory itself goes when nothing else is in it.
+/// The removal script, which needs the `runs` function of [`runs_script`]. It also removes the directory if that ends
+/// up empty.
 const REMOVE: &str = r#"
 busy=$(runs "$D")
 [ -z "$busy" ] || { echo "$busy is in progress" >&2; exit 1; }
@@ -20,7 +21,7 @@ trap 'unlock 2>/dev/null; rmdir "$D" 2>/dev/null' EXIT
 rm -rf "$D/current" "$D/releases" "$D/node" "$D/runs"
 "#;
 
-/// Describes the sub-command.
+/// Defines the subcommand and its arguments.
 #[must_use]
 pub fn command() -> Command {
     Command::new("undeploy")
@@ -32,7 +33,7 @@ pub fn command() -> Command {
 /// Runs the sub-command.
 ///
 /// # Errors
-/// One line for bad input. Hosts that fail are named, and the status is 1.
+/// Invalid input or a local failure. Failures on hosts are printed instead, and give exit status 1.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let (inventory, fleet) = (Inventory::from_matches(matches)?, Fleet::new()?);
     let is_forced = matches.get_flag("force");

@@ -1,4 +1,4 @@
-//! Moments as people and file names write them, in UTC.
+//! Formats Unix timestamps in UTC, for file names and for display.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,12 +10,12 @@ pub fn now_unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs()
 }
 
-/// As it stands in file names: `20261201-034500`.
+/// Formats a timestamp for a file name: `20261201-034500`.
 pub fn in_name(unix_seconds: u64) -> String {
     format(unix_seconds, "%Y%m%d-%H%M%S")
 }
 
-/// As people read it: `2026-12-01 03:45 UTC`.
+/// Formats a timestamp for display: `2026-12-01 03:45 UTC`.
 pub fn for_people(unix_seconds: u64) -> String {
     format(unix_seconds, "%Y-%m-%d %H:%M UTC")
 }
@@ -24,7 +24,7 @@ fn format(unix_seconds: u64, how: &str) -> String {
     let seconds = i64::try_from(unix_seconds).unwrap_or(i64::MAX);
     match Timestamp::from_second(seconds) {
         Ok(moment) => moment.to_zoned(TimeZone::UTC).strftime(how).to_string(),
-        // Beyond the year 9999 a number says as much.
+        // Timestamps beyond the year 9999 are printed as plain numbers.
         Err(_) => unix_seconds.to_string(),
     }
 }

@@ -1,4 +1,4 @@
-//! `run PLAN`: one plan from one or several hosts, with the results brought home.
+//! `run PLAN`: runs a test client plan from one or more hosts, and downloads the results.
 //!
 //! Hosts take turns: a plan empties the cluster and judges what it reads, and another host's writes would spoil that.
 //! The test client's own agents are for load from several machines at once.
@@ -20,19 +20,19 @@ use crate::report::{overview, results};
 use crate::setup::{Setup, Subject};
 use crate::{files, memory, when};
 
-/// Bytes of a plan's file at most.
+/// The size limit of a plan file.
 const PLAN_BYTES_MAX: usize = 1 << 20;
 /// Where `deploy` puts the test client.
 const PROGRAM_DEFAULT: &str = "current/violet-testclient";
 
-/// Describes `run`.
+/// Defines the `run` subcommand.
 pub fn command() -> Command {
     Command::new("run")
         .about("Run a test plan from remote hosts against the inventory's nodes, and download the results")
         .args(args())
 }
 
-/// What `run` and `schedule` share.
+/// The arguments that `run` and `schedule` share.
 pub fn args() -> Vec<Arg> {
     let mut args = vec![
         Arg::new("plan")
@@ -72,7 +72,7 @@ pub fn args() -> Vec<Arg> {
     args
 }
 
-/// What every run of one command line has in common.
+/// The configuration shared by all runs of one invocation.
 #[derive(Clone)]
 pub struct Campaign {
     /// The inventory.
@@ -97,7 +97,7 @@ impl Campaign {
     /// Reads the options.
     ///
     /// # Errors
-    /// What is wrong with them, in one line.
+    /// An option is invalid, or a local operation fails.
     pub fn from_matches(matches: &ArgMatches) -> Result<Self> {
         let inventory = Inventory::from_matches(matches)?;
         let plan = matches.get_one::<String>("plan").expect("it is required");
@@ -119,7 +119,8 @@ impl Campaign {
         })
     }
 
-    /// Its part in the sweep that began at `started`: against the first `hosts` nodes, with `plan_text` if given.
+    /// A copy for one step of the sweep that began at `started`. It targets the first `hosts` nodes, and uses
+    /// `plan_text` if given.
     pub fn in_sweep(&self, started: u64, hosts: usize, plan_text: Option<String>) -> Self {
         Self {
             servers: self.servers[..hosts].to_vec(),
@@ -129,10 +130,10 @@ impl Campaign {
         }
     }
 
-    /// Runs the plan from these hosts in turn; the record, with every ending that can be known.
+    /// Runs the plan from each of `hosts` in turn. Returns the run's record with the known outcomes.
     ///
     /// # Errors
-    /// What cannot be written here.
+    /// A local file cannot be written, or a host's time zone is invalid.
     pub fn perform(&self, fleet: &Fleet, hosts: &[usize]) -> Result<Run> {
         let started = when::now_unix_seconds();
         let hosts: Vec<&Host> = hosts.iter().map(|at| &self.inventory.hosts[*at]).collect();
@@ -157,8 +158,8 @@ impl Campaign {
         Ok(run)
     }
 
-    /// A run that loads these nodes already, from whichever host: a second one would spoil both. A host that cannot be
-    /// asked does not prevent the run.
+    /// Describes a run that is already in progress on any host, since concurrent runs would spoil each other's results.
+    /// Unreachable hosts are ignored.
     fn going_on(&self, fleet: &Fleet) -> Option<String> {
         let hosts = self.inventory.all();
         let all = fleet.on_all(&hosts, hosts.len(), |host| on_host::going_on(fleet, host));
@@ -172,7 +173,7 @@ impl Campaign {
         })
     }
 
-    /// Runs the plan from one host; how it ended there. Open means that the host was lost on the way.
+    /// Runs the plan from one host and returns the outcome. `Ending::Open` means that contact with the host was lost.
     fn perform_from(&self, fleet: &Fleet, host: &Host, order: &Order) -> Result<Ending> {
         match on_host::start(fleet, host, order) {
             Ok(()) => {}
@@ -213,7 +214,7 @@ impl Campaign {
         })
     }
 
-    /// A name that no run here has: two may begin within one second.
+    /// Returns a run id that is unused locally. It may need a suffix, because two runs can start in the same second.
     fn free_id(&self, started: u64) -> String {
         let id = format!("{}-{}", when::in_name(started), self.plan);
         let is_free = |id: &String| !self.directory.join("runs").join(id).exists();
@@ -235,10 +236,10 @@ impl Campaign {
     }
 }
 
-/// Does `run`.
+/// Runs `run`.
 ///
 /// # Errors
-/// Wrong options, in one line.
+/// An option is invalid, or a local operation fails.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let campaign = Campaign::from_matches(matches)?;
     let fleet = Fleet::new()?;
@@ -261,7 +262,7 @@ pub fn tell(directory: &Path, run: &Run) {
             Ending::Ended(0) => {}
             Ending::Ended(status) => {
                 let out = run.folder(directory).join(&from.name).join("out");
-                // With that status it could not begin, and its last line says what would be right.
+                // Status 2 means that the test client could not start, and its last line says why.
                 let said = std::fs::read_to_string(&out).ok().filter(|_| *status == 2);
                 let why = said.as_ref().and_then(|said| said.lines().last()).unwrap_or_default();
                 let colon = if why.is_empty() { "" } else { ": " };
@@ -279,12 +280,12 @@ pub fn tell(directory: &Path, run: &Run) {
     println!("Saved to {}", run.folder(directory).display());
 }
 
-/// Whether every host ended well.
+/// Whether the test client exited with status 0 on every host.
 pub fn is_good(run: &Run) -> bool {
     run.from.iter().all(|from| from.ending == Ending::Ended(0))
 }
 
-/// Writes what a host brought below the run's folder.
+/// Saves a host's downloaded output and result in the run's folder, and returns its outcome.
 ///
 /// # Errors
 /// The file that could not be written.
@@ -297,13 +298,13 @@ pub fn keep(directory: &Path, id: &str, host: &str, run_output: &RunOutput) -> R
     Ok(run_output.ending.clone())
 }
 
-/// Says why a host was lost on the way.
+/// Prints why contact with a host was lost, and returns the unknown outcome.
 fn lost(host: &Host, error: &HostError) -> Ending {
     eprintln!("{}: {error}", host.name);
     Ending::Open
 }
 
-/// The hosts that make load.
+/// The inventory indices of the hosts that generate load.
 fn from(inventory: &Inventory, matches: &ArgMatches) -> Result<Vec<usize>> {
     ensure!(!inventory.hosts.is_empty(), "the inventory has no hosts");
     if matches.get_flag("from-regions") {
@@ -325,7 +326,7 @@ fn from(inventory: &Inventory, matches: &ArgMatches) -> Result<Vec<usize>> {
     Ok(places)
 }
 
-/// The nodes whose addresses are known; the others are named.
+/// The nodes whose addresses resolve. The others are reported on stderr.
 fn servers(inventory: &Inventory) -> Result<Vec<Server>> {
     let mut servers = Vec::new();
     for host in &inventory.hosts {
@@ -350,7 +351,7 @@ fn is_file(plan: &str) -> bool {
     plan.contains(['/', '.'])
 }
 
-/// The plan's name as it stands in a run's name.
+/// The plan's name or file stem, validated for use in a run id.
 fn plan_name(plan: &str) -> Result<String> {
     let stem =
         if is_file(plan) { Path::new(plan).file_stem().and_then(|stem| stem.to_str()) } else { Some(plan) };

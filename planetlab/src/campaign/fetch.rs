@@ -1,8 +1,7 @@
-//! `fetch`: brings home what hosts have of runs, after a connection broke or this machine slept; `--end` ends them
-//! first.
+//! `fetch`: downloads the results of runs after a connection broke or this machine slept. `--end` stops the runs first.
 //!
-//! Unless runs are named, only those whose end is not known are asked for. What is known stays: a run that was ended or
-//! lost keeps its reason, unless it is named and its host has something better.
+//! By default, only runs with an unknown outcome are fetched. A recorded failure is replaced only if the host has data
+//! for that run.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -16,7 +15,7 @@ use super::record::{Ending, Run};
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, owner, tell_failures};
 
-/// Describes `fetch`.
+/// Defines the `fetch` subcommand.
 pub fn command() -> Command {
     Command::new("fetch")
         .about("Download the results of interrupted runs from the hosts")
@@ -36,10 +35,10 @@ pub fn command() -> Command {
         .args(inventory::args())
 }
 
-/// Does `fetch`.
+/// Runs `fetch`.
 ///
 /// # Errors
-/// An unknown run, or what cannot be written here.
+/// A run is unknown, or a local file cannot be read or written.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let inventory = Inventory::from_matches(matches)?;
     let directory = inventory::local_dir(matches);
@@ -52,7 +51,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let mut all_good = true;
     if matches.get_flag("end") {
         all_good = end(&fleet, &inventory, &names);
-        // A run without a record here is another user's to fetch.
+        // A run without a local record belongs to another user, so it is stopped but not fetched.
         names.retain(|name| directory.join("runs").join(name).join("run.json").exists());
     }
     let runs = match is_named {
@@ -75,7 +74,7 @@ fn is_open(run: &Run) -> bool {
     run.from.iter().any(|from| from.ending == Ending::Open)
 }
 
-/// Ends these runs on whatever hosts they are going on; whether all hosts could be asked.
+/// Stops the named runs on all hosts. Returns whether that succeeded on every host.
 fn end(fleet: &Fleet, inventory: &Inventory, names: &[&String]) -> bool {
     let (hosts, why) = (inventory.all(), format!("by {}", owner()));
     let ended = fleet.on_all(&hosts, hosts.len(), |host| {
@@ -89,7 +88,7 @@ fn end(fleet: &Fleet, inventory: &Inventory, names: &[&String]) -> bool {
     tell_failures(&ended)
 }
 
-/// Asks the hosts of one run that have not told its end. Of a host that cannot be asked nothing new is known.
+/// Fetches a run from each host whose exit status is not yet recorded. An unreachable host keeps its recorded outcome.
 fn fetch(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &mut Run) -> Result<()> {
     let mut hosts: Vec<&Host> = Vec::new();
     for from in run.from.iter_mut().filter(|from| !matches!(from.ending, Ending::Ended(_))) {
@@ -112,7 +111,7 @@ fn fetch(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &mut Run) 
     Ok(())
 }
 
-/// Notes why a run failed if nothing was known of its end; a reason that is known is the true one.
+/// Marks an unknown outcome as failed for `reason`. A known outcome is kept, because it has the original cause.
 fn learn(ending: &mut Ending, reason: &str) {
     if *ending == Ending::Open {
         *ending = Ending::Failed(reason.to_owned());

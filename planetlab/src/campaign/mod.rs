@@ -1,8 +1,8 @@
 //! `run`, `schedule` and `fetch`: plans of the test client, run on hosts against the nodes of the inventory.
 //!
-//! A run is started on its hosts so that it outlives the connection ([`on_host`]), waited for, and brought home under
-//! its name ([`record`]). `schedule` does that at given hours of each site's own day ([`timetable`]); `fetch` brings
-//! home what a broken connection left behind.
+//! A run is started detached, so that it outlives the SSH connection ([`on_host`]). Its results are then downloaded and
+//! stored under its id ([`record`]). `schedule` does that at given times of day ([`timetable`]); `fetch` downloads the
+//! results that a broken connection left on the hosts.
 
 mod command;
 mod fetch;

@@ -1,9 +1,9 @@
-//! A run on one host: started so that it outlives the connection, watched, ended by its own record, brought home.
+//! Controls a test client run on one host over SSH: starts it detached, polls it, stops it, and downloads its results.
 //!
-//! On the host everything of a run is in `DIR/runs/ID`: the plan, the test client's output and result, its process, and
-//! in the end its exit status, and why it was ended if it was. The run keeps to its limit by itself, also when no
-//! caller waits for it any more. A process is ended only if the process with its number still has the recorded start
-//! time. Its whole session, which holds nothing else, ends with it.
+//! The host keeps the run's files in `DIR/runs/ID`: the plan, the test client's output and result, a PID file, the exit
+//! status, and the reason if the run was stopped. The run enforces its own time limit, even if the caller has gone. To
+//! guard against PID reuse, a process is signalled only if it still has the recorded start time. The signal reaches its
+//! whole session, which contains only this run.
 
 use std::time::Duration;
 
@@ -11,50 +11,50 @@ use super::record::Ending;
 use crate::inventory::Host;
 use crate::remote::{Fleet, HostError, SHORT_DEADLINE, owner, quoted};
 
-/// One question waits this long on the host for the end.
+/// How long one poll waits on the host for the run to finish.
 const WATCH_SECONDS: u64 = 20;
-/// What bringing a result home may take: a few megabytes over a slow line.
+/// The timeout for downloading a result: enough for a few megabytes over a slow link.
 const FETCH_MAX: Duration = Duration::from_secs(300);
-/// How often a host that cannot be reached meanwhile is asked again before it is given up.
+/// A host is given up after this many failed polls in a row.
 const LOST_MAX: u32 = 6;
-/// Most that is shown of a line of the test client.
+/// The test client's progress lines are truncated to this length.
 const LINE_CHARS_MAX: usize = 200;
-/// How long a test client that is told to end may take to write its result.
+/// The time between SIGTERM and SIGKILL, in which the test client can write its result.
 const END_SECONDS: u64 = 30;
 
-/// What is to be run.
+/// The parameters of a test client run on a host.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Order {
     /// Name of the run.
     pub id: String,
-    /// A shipped plan's name, or nothing if `plan_text` is one.
+    /// The name of a built-in plan, or `None` to use `plan_text`.
     pub plan_name: Option<String>,
-    /// The plan's text, if it is a file here.
+    /// The contents of a local plan file; empty for a built-in plan.
     pub plan_text: Vec<u8>,
-    /// The nodes, as the test client takes them.
+    /// The comma-separated node addresses for `--servers`.
     pub servers: String,
-    /// Further words for the test client.
+    /// Extra arguments for the test client.
     pub words: Vec<String>,
-    /// The test client on the host.
+    /// The test client's path on the host.
     pub program: String,
-    /// How long it may take.
+    /// The run's time limit.
     pub limit: Duration,
 }
 
-/// What a host has of a run.
+/// The outcome and files of a run, as downloaded from a host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunOutput {
-    /// How it ended; open while it runs.
+    /// The outcome; `Ending::Open` while the run is in progress.
     pub ending: Ending,
-    /// The result, if one was written.
+    /// The contents of `result.json`; empty if it is missing or the run is in progress.
     pub result: Vec<u8>,
-    /// What the test client printed, its end.
+    /// The last 64 KiB of the test client's output.
     pub out: Vec<u8>,
 }
 
-/// Functions of the shell. `is_there RUN` says whether the process in that folder's record still runs, and sets `pid`
-/// and `owner`. A process that has ended does not run, even if no process has collected it: on some machines the first
-/// process collects nothing. `runs DIR` prints the runs that are going on.
+/// Shell functions for the scripts. `is_there RUN` tests whether the process recorded in the folder RUN is alive, and
+/// sets `pid` and `owner`. Zombies count as dead, because PID 1 does not reap them on some hosts. `runs DIR` prints the
+/// runs in progress.
 const FUNCTIONS: &str = r#"
 is_there() {
   [ -r "$1/process" ] && read -r pid start owner <"$1/process" && [ -n "$start" ] || return 1
@@ -83,8 +83,8 @@ fn start_script(host: &Host, order: &Order) -> String {
     let words: Vec<String> = words.map(|word| quoted(&word)).collect();
     let program =
         if order.program.starts_with('/') { order.program.clone() } else { format!("./{}", order.program) };
-    // The session's first process outlives a SIGTERM to the whole session, to write down how the test client ended. At
-    // the end it also ends the process that watches the time limit.
+    // The session leader survives a SIGTERM to the whole session, so that it can record the test client's exit status.
+    // It then kills the watchdog that enforces the time limit.
     let inner = format!(
         "cd runs/{id} || exit 1\necho \"$$ $(sed 's/.*) //' /proc/$$/stat | cut -d' ' -f20)\" {owner} >process\ntrap : TERM\n\
          {{ trap '' TERM; sleep {limit}; echo 'timed out after {limit} s, see --limit' >why; kill -TERM 0; sleep {END_SECONDS}; \
@@ -107,7 +107,8 @@ fn start_script(host: &Host, order: &Order) -> String {
     )
 }
 
-/// Waits on the host for the end of a run. While it goes on, that and the last line of its output are printed.
+/// A script that waits up to [`WATCH_SECONDS`] for a run to finish. If it has not, the script prints `running` and the
+/// last line of output.
 fn watch_script(host: &Host, id: &str) -> String {
     format!(
         "{FUNCTIONS}cd {}/runs/{} || exit 1\nn=0\n\
@@ -118,7 +119,7 @@ fn watch_script(host: &Host, id: &str) -> String {
     )
 }
 
-/// Ends the session of a run, if its process is still the one of the record; says so if there was one.
+/// A script that terminates a run's session and prints `ended`, if the recorded process is still alive.
 fn end_script(host: &Host, id: &str, why: &str) -> String {
     format!(
         "{FUNCTIONS}cd {}/runs/{} 2>/dev/null && is_there . || exit 0\necho {} >why\nkill -TERM -$pid\n\
@@ -130,7 +131,8 @@ fn end_script(host: &Host, id: &str, why: &str) -> String {
     )
 }
 
-/// Prints how it ended, length of the output's end, that end, and the result.
+/// A script that prints a line with the run's state, a line with the length of the output's tail, that tail, and the
+/// result.
 fn fetch_script(host: &Host, id: &str) -> String {
     format!(
         "{FUNCTIONS}cd {}/runs/{} || exit 1\nis_over=1\n[ -s status ] || ! is_there . || is_over=0\n\
@@ -146,16 +148,15 @@ fn fetch_script(host: &Host, id: &str) -> String {
 /// Starts a run.
 ///
 /// # Errors
-/// What is the matter with the host, such as that another run is going on there.
+/// SSH or the script failed, for example because another run is in progress on the host.
 pub fn start(fleet: &Fleet, host: &Host, order: &Order) -> Result<(), HostError> {
     fleet.run(host, &start_script(host, order), &order.plan_text, SHORT_DEADLINE).map(|_| ())
 }
 
-/// Waits for the end of a run and gives `tell` its last line from time to time. A connection that breaks meanwhile does
-/// no harm.
+/// Polls until a run finishes, and passes its latest output line to `tell` when that changes. Failed polls are retried.
 ///
 /// # Errors
-/// The host was lost, so that it is not known whether the run goes on.
+/// Too many polls failed in a row. The run may still be in progress.
 pub fn wait(fleet: &Fleet, host: &Host, id: &str, tell: impl Fn(&str)) -> Result<(), HostError> {
     let deadline = Duration::from_secs(WATCH_SECONDS) + SHORT_DEADLINE;
     let (mut lost, mut last) = (0, String::new());
@@ -181,19 +182,19 @@ pub fn wait(fleet: &Fleet, host: &Host, id: &str, tell: impl Fn(&str)) -> Result
     }
 }
 
-/// Ends a run, with the reason that is kept with it; whether it was going on.
+/// Stops a run and records `why` on the host. Returns whether the run was in progress.
 ///
 /// # Errors
-/// What is the matter with the host.
+/// SSH or the script failed.
 pub fn end(fleet: &Fleet, host: &Host, id: &str, why: &str) -> Result<bool, HostError> {
     let deadline = Duration::from_secs(END_SECONDS) + SHORT_DEADLINE;
     Ok(!fleet.run(host, &end_script(host, id, why), &[], deadline)?.text().is_empty())
 }
 
-/// Brings home what the host has of a run; nothing if it never began there.
+/// Downloads a run's outcome and files. Returns `None` if the host has no such run.
 ///
 /// # Errors
-/// What is the matter with the host.
+/// SSH or the script failed, or its output cannot be parsed.
 pub fn fetch(fleet: &Fleet, host: &Host, id: &str) -> Result<Option<RunOutput>, HostError> {
     if !list(fleet, host)?.iter().any(|other| other == id) {
         return Ok(None);
@@ -219,23 +220,23 @@ fn parse(bytes: &[u8]) -> Option<RunOutput> {
     Some(RunOutput { ending, result: result.to_vec(), out: out.to_vec() })
 }
 
-/// Runs that are going on on a host, each with its owner.
+/// The runs in progress on a host, each as `run ID of OWNER`.
 ///
 /// # Errors
-/// What is the matter with the host.
+/// SSH or the script failed.
 pub fn going_on(fleet: &Fleet, host: &Host) -> Result<Vec<String>, HostError> {
     let output = fleet.run(host, &runs_script(host), &[], SHORT_DEADLINE)?;
     Ok(output.text().lines().map(str::to_owned).collect())
 }
 
-/// Runs that a host has, by name.
+/// The ids of all runs stored on a host.
 fn list(fleet: &Fleet, host: &Host) -> Result<Vec<String>, HostError> {
     let script = format!("cd {} && [ -d runs ] && ls -1 runs\nexit 0", quoted(&host.dir));
     let output = fleet.run(host, &script, &[], SHORT_DEADLINE)?;
     Ok(output.text().lines().map(str::to_owned).filter(|id| is_id(id)).collect())
 }
 
-/// Whether a text can be a run's name. A host could name anything, and this becomes a path here.
+/// Whether `text` is a valid run id. Ids from hosts are untrusted, and ids become local paths.
 pub fn is_id(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     (1..=100).contains(&text.len()) && text.bytes().all(is_plain)

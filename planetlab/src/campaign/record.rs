@@ -1,4 +1,4 @@
-//! What is kept of a run beside the results themselves: which hosts measured, against which nodes, and how it ended.
+//! A run's metadata: which hosts generated load, against which nodes, and with what outcome.
 //!
 //! `DIR/runs/ID/run.json` holds a [`Run`]; `DIR/runs/ID/HOST/result.json` and `HOST/out` are what the test client wrote
 //! on that host.
@@ -13,25 +13,25 @@ use violet_results::result::Event;
 
 use crate::files;
 
-/// Of the layout of the file; a reader refuses others.
+/// The format version of `run.json`. Other versions are rejected.
 pub const LAYOUT: u32 = 1;
-/// Runs that are read back at most, the latest ones.
+/// The maximum number of runs to load; the latest are kept.
 const RUNS_READ_MAX: usize = 500;
 
 /// One run of a plan from one or several hosts in turn.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// [`LAYOUT`].
+    /// The file's format version, [`LAYOUT`].
     pub layout: u32,
-    /// Its name: the moment of its start and the plan's name.
+    /// The run's id, made of its start time and the plan's name.
     pub id: String,
     /// The plan's name.
     pub plan: String,
     /// Start, in seconds from 1970.
     pub started_unix_seconds: u64,
-    /// The nodes that were asked.
+    /// The nodes under test.
     pub servers: Vec<Server>,
-    /// The hosts that asked.
+    /// The hosts that generated load.
     pub from: Vec<From>,
     /// The fault that a trial injected into it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,9 +48,9 @@ pub struct Server {
     pub name: String,
     /// Its address.
     pub address: SocketAddr,
-    /// Where it stands.
+    /// The host's site, or its name if it has none.
     pub site: String,
-    /// Part of the world.
+    /// The host's region; empty if it has none.
     pub region: String,
 }
 
@@ -59,13 +59,13 @@ pub struct Server {
 pub struct From {
     /// Its name in the inventory.
     pub name: String,
-    /// Where it stands.
+    /// The host's site, or its name if it has none.
     pub site: String,
-    /// Part of the world.
+    /// The host's region; empty if it has none.
     pub region: String,
     /// Minutes that its local time was ahead of UTC at the start, if its time zone is known.
     pub local_minutes: Option<i32>,
-    /// How it ended.
+    /// The run's outcome on this host.
     pub ending: Ending,
 }
 
@@ -73,12 +73,12 @@ pub struct From {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ending {
-    /// Nothing is known yet: it may still run there.
+    /// Unknown: the run may still be in progress.
     #[default]
     Open,
-    /// The test client ended with this status; its result is here if it wrote one.
+    /// The test client exited with this status. Its result, if any, has been downloaded.
     Ended(i32),
-    /// It did not come about, was lost or was ended, with the reason; a result is here if it wrote one.
+    /// The run did not start, was lost or was stopped, for this reason. It may still have a result.
     Failed(String),
 }
 

@@ -1,7 +1,7 @@
-//! `schedule PLAN`: runs of a plan at hours of the day, in this process, until the stretch is over.
+//! `schedule PLAN`: stays in the foreground for `--hours`, and runs a plan at given times of day.
 //!
-//! The table of what runs when is printed first. A moment that has passed while an earlier run took longer, or while
-//! this machine slept, is left out and named. It is not made up for: its hour would be another one.
+//! The timetable is printed first. A start time that is missed, because an earlier run overran or this machine slept,
+//! is skipped and reported. Running it later would measure another time of day.
 
 use std::process::ExitCode;
 use std::thread;
@@ -17,12 +17,12 @@ use super::timetable::{self, Entry, HOURS_MAX, Hours};
 use super::zone;
 use crate::remote::Fleet;
 
-/// A run may begin this late and still count as the hour's.
+/// A run is skipped if its start is overdue by more than this.
 const LATE_MAX: Duration = Duration::from_secs(300);
-/// The wall clock is looked at this often: a machine that slept notices.
+/// The interval between wall clock checks while waiting, so that a system suspend is noticed.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Describes `schedule`.
+/// Defines the `schedule` subcommand.
 pub fn command() -> Command {
     Command::new("schedule")
         .about("Run a plan at given times of day, in UTC or each site's time zone, for --hours")
@@ -65,10 +65,10 @@ pub fn command() -> Command {
         )
 }
 
-/// Does `schedule`.
+/// Runs `schedule`.
 ///
 /// # Errors
-/// Wrong options, in one line.
+/// An option is invalid, or a local operation fails.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let campaign = Campaign::from_matches(matches)?;
     let when = hours(matches)?;
@@ -92,7 +92,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     Ok(ExitCode::from(u8::from(!all_good)))
 }
 
-/// Waits for the entry's moment and does its run; whether it went well.
+/// Waits for the entry's start time and runs the plan. Returns whether it succeeded.
 fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool> {
     loop {
         let left = entry.at.duration_since(Timestamp::now());
@@ -105,7 +105,7 @@ fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool> {
         eprintln!("{}: skipped, its start time has passed", entry.at);
         return Ok(false);
     }
-    // A connection does not outlive the hours between two runs, so each has its own.
+    // SSH connections would not survive the hours between runs, so each run opens its own.
     let fleet = Fleet::new()?;
     let hosts: Vec<usize> = entry.hosts.iter().map(|host| campaign.from[*host]).collect();
     let run = campaign.perform(&fleet, &hosts)?;
@@ -122,7 +122,7 @@ fn hours(matches: &ArgMatches) -> Result<Hours> {
     Hours::parse_at(&words)
 }
 
-/// The zone of each host that makes load, where the inventory says it.
+/// The time zone of each load-generating host, if known. With `is_local`, a missing one is an error.
 fn zones(campaign: &Campaign, is_local: bool) -> Result<Vec<Option<TimeZone>>> {
     let zones = campaign.from.iter().map(|at| {
         let host = &campaign.inventory.hosts[*at];

@@ -1,7 +1,7 @@
-//! What runs when: hours of the day, as UTC or as each site's local time, over the next hours.
+//! Computes a schedule's start times from times of day, in UTC or in each site's time zone.
 //!
-//! Pure: the present moment and the hosts' time zones come in, a list of moments goes out. Each entry is a run from one
-//! host, or from several in turn whose moments are the same.
+//! The caller supplies the current time and the time zones. Hosts with the same start time share an entry, and run in
+//! turn.
 
 use std::fmt::Write as _;
 
@@ -10,17 +10,17 @@ use jiff::civil::Time;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 
-/// Runs of one schedule at most.
+/// The maximum number of runs in a schedule, counting each host separately.
 pub const RUNS_MAX: usize = 1_000;
-/// Hours that a schedule reaches ahead at most: two weeks.
+/// The maximum length of a schedule: two weeks.
 pub const HOURS_MAX: u16 = 336;
 
-/// When in the day.
+/// The times of day at which runs start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hours {
     /// At these times.
     At(Vec<Time>),
-    /// Every so many minutes, from the next whole hour on.
+    /// At this interval in minutes, counted from the start of the current hour.
     Every(u32),
 }
 
@@ -37,7 +37,7 @@ impl Hours {
     /// Reads `02:00,14:00`.
     ///
     /// # Errors
-    /// The word that is no time of day.
+    /// A word is not a valid time of day.
     pub fn parse_at(words: &[&str]) -> Result<Self> {
         let times = words.iter().map(|word| {
             let parsed = word
@@ -50,10 +50,10 @@ impl Hours {
     }
 }
 
-/// All runs after `now` and within `hours` of it, the first first.
+/// All runs in the `hours` after `now`, in order of time.
 ///
 /// # Errors
-/// Too many of them.
+/// There are more than [`RUNS_MAX`] runs.
 pub fn entries(now: Timestamp, hours: u16, when: &Hours, zones: &[TimeZone]) -> Result<Vec<Entry>> {
     let end = now + Span::new().hours(i64::from(hours));
     let mut all: Vec<(Timestamp, usize)> = Vec::new();
@@ -80,7 +80,8 @@ pub fn entries(now: Timestamp, hours: u16, when: &Hours, zones: &[TimeZone]) -> 
     Ok(entries)
 }
 
-/// These times of each day that the stretch touches. A time that summer time leaves out is the moment after the gap.
+/// The timestamps of `times` in `zone`, on enough days to cover the next `hours`. A time in a daylight saving gap moves
+/// past the gap.
 fn at_times(now: Timestamp, hours: u16, times: &[Time], zone: &TimeZone) -> Vec<Timestamp> {
     let today = now.to_zoned(zone.clone()).date();
     let days = i64::from(hours / 24) + 2;

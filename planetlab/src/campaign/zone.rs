@@ -1,5 +1,5 @@
-//! The time of day where a host stands. Clocks of hosts mostly show UTC wherever they are, so the inventory says it: a
-//! label `tz=Europe/Berlin`, a name of the time zone database, which also knows summer time.
+//! Host time zones. Most hosts are set to UTC wherever they are, so the zone comes from an inventory label such as
+//! `tz=Europe/Berlin`. It is an IANA name, which also covers daylight saving time.
 
 use anyhow::{Result, anyhow};
 use jiff::Timestamp;
@@ -7,13 +7,13 @@ use jiff::tz::TimeZone;
 
 use crate::inventory::Host;
 
-/// Start of the label.
+/// The prefix of the time zone label.
 pub const LABEL: &str = "tz=";
 
 /// The host's time zone; nothing if it names none.
 ///
 /// # Errors
-/// A label that names no time zone, with the host.
+/// The label names an unknown time zone.
 pub fn of(host: &Host) -> Result<Option<TimeZone>> {
     let Some(name) = host.labels.iter().find_map(|label| label.strip_prefix(LABEL)) else { return Ok(None) };
     TimeZone::get(name).map(Some).map_err(|_| {

@@ -1,10 +1,9 @@
-//! `violet-testbed accuracy`: makes a world, sends UDP between random nodes and compares what arrives, and when, with
-//! what the link model was set to.
+//! `violet-testbed accuracy`: sends UDP between random nodes of an emulated network, and compares the measured loss and
+//! delay with the link settings.
 //!
-//! One thread sends at a constant rate from sockets in all namespaces, one receives, both at niceness -20. A datagram
-//! carries when it was sent. Its arrival is measured twice. The receiving kernel stamps the packet when it is in its
-//! socket: that is the emulator's work, and the limit is on it. The receiving program also waits for a processor, as a
-//! node does. The difference is the machine being busy.
+//! One thread sends at a constant rate from sockets in all namespaces and one receives, both at nice -20. Each datagram
+//! carries its send time, and its arrival is measured twice. The kernel's receive timestamp shows the emulator's own
+//! error, to which the limit applies. The user-space time also includes waiting for a CPU, as it would for a node.
 
 use std::io::IoSliceMut;
 use std::net::{SocketAddrV4, UdpSocket};
@@ -27,19 +26,19 @@ use crate::emulate::clean::directory_argument;
 
 const PORT: u16 = 9_000;
 const RECEIVE_BUFFER_BYTES: i32 = 8 << 20;
-/// Payload of the first fragment and of each further one at an MTU of 1,500, in bytes of the UDP datagram.
+/// The IP payload of each fragment at an MTU of 1,500.
 const FRAGMENT_BYTES: usize = 1_480;
 const UDP_HEADER_BYTES: usize = 8;
-/// A datagram starts with when it was sent, in nanoseconds, and the sender's place.
+/// The length of a datagram's header: the send time in nanoseconds and the sender's index.
 const STAMP_BYTES: usize = 12;
-/// Sending is paced in steps of this.
+/// The sender's sleep between bursts.
 const STEP: Duration = Duration::from_micros(500);
-/// Shares are right if they are this near to what was set.
+/// The tolerated absolute difference between the measured and the expected delivery ratio.
 const SHARE_ERROR_MAX: f64 = 0.02;
-/// The 99th percentile of the delay's error that is promised up to 16 nodes, and above.
+/// The limits on the p99 delay error: for up to 16 nodes, and for more.
 const ERROR_MAX: [Duration; 2] = [Duration::from_millis(3), Duration::from_millis(5)];
 
-/// Describes `accuracy`.
+/// Defines the `accuracy` subcommand.
 pub fn command() -> Command {
     let number = |name: &'static str, default: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name("N").default_value(default).help(help)
@@ -121,7 +120,7 @@ impl Plan {
     }
 }
 
-/// Does `accuracy`.
+/// Runs `accuracy`.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     needs_root().map_err(anyhow::Error::msg)?;
     let plan = Plan::new(matches)?;
@@ -144,11 +143,11 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
 #[derive(Default)]
 struct Measured {
     sent: u64,
-    /// Of those, sent across the cut while it was there.
+    /// Datagrams sent across the network partition while it was active.
     sent_across: u64,
     refused: u64,
     delivered: u64,
-    /// Datagrams that came more than once or cannot be read.
+    /// Datagrams that arrived with the wrong length.
     odd: u64,
     seen: Spread,
     stamped: Spread,
@@ -289,7 +288,7 @@ impl Measured {
         self.stamped.add(error(stamp), 1);
     }
 
-    /// Prints the figures; returns what was not reached.
+    /// Prints the measurements, and returns a message for each missed target.
     fn tell(&self, plan: &Plan) -> Vec<String> {
         let open = (self.sent - self.sent_across) as f64 / self.sent.max(1) as f64;
         let wanted = open * plan.share_whole();

@@ -1,4 +1,5 @@
-//! `violet-testbed clean`: removes what a run left that was killed, by that run's own record and nothing else.
+//! `violet-testbed clean`: removes the resources that a killed emulator run left. It touches only those in the run's
+//! record.
 //!
 //! It works even if `--dir` was deleted, from a copy of that record in `/run/violet-testbed`.
 
@@ -10,17 +11,17 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use violet_world::needs_root;
 use violet_world::resources::RunResources;
 
-/// Where a run keeps its things unless told otherwise.
+/// The default of `--dir`, a run's state directory.
 pub const DIRECTORY: &str = ".violet/testbed";
 
-/// Describes `clean`.
+/// Defines the `clean` subcommand.
 pub fn command() -> Command {
     Command::new("clean")
         .about("Remove the namespaces, devices and processes left by a killed `emulate` run")
         .arg(directory_argument())
 }
 
-/// The directory of a run, as all sub-commands of the emulator take it.
+/// The `--dir` argument, shared by all emulator subcommands.
 pub fn directory_argument() -> Arg {
     Arg::new("dir")
         .long("dir")
@@ -30,10 +31,10 @@ pub fn directory_argument() -> Arg {
         .help("Directory for the run's state, network description and control socket")
 }
 
-/// Does `clean`.
+/// Runs `clean`.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory: &PathBuf = matches.get_one("dir").expect("has a default");
-    // A directory that is gone has no other name.
+    // A deleted directory cannot be canonicalized, so its absolute path has to do.
     let absolute = directory.canonicalize().or_else(|_| std::path::absolute(directory))?;
     let here = RunResources::read(directory)?;
     if let Some(resources) = here.as_ref().filter(|resources| resources.emulator.is_alive()) {
@@ -43,7 +44,8 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let dead = RunResources::copies()
         .into_iter()
         .filter(|resources| !resources.emulator.is_alive() && here.as_ref() != Some(resources));
-    // The record that counts is the one in a run's directory; a copy does when that is gone.
+    // Dead runs whose record is intact in another directory are only reported. The others are removed using the backup
+    // copy.
     let (elsewhere, lost): (Vec<RunResources>, Vec<RunResources>) = dead.partition(|resources| {
         resources.directory != absolute
             && RunResources::read(&resources.directory).is_ok_and(|record| record.as_ref() == Some(resources))

@@ -1,7 +1,7 @@
-//! The command that runs as the client `c1`, and what ends the waiting for it: its end, the time, or a signal.
+//! Runs the user's command as the client `c1`, and waits for its exit, a deadline or a signal.
 //!
-//! At a terminal the command must stay in the terminal's own process group, or it could not read. Then Ctrl-C reaches
-//! it without us, and is its own to answer: the network stays until the command ends.
+//! On a terminal, the command must stay in the foreground process group to read input. It then receives and handles
+//! Ctrl-C itself, and the network stays up until it exits.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
@@ -17,15 +17,15 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use violet_cli_support::signals::heeded;
 use violet_world::process::{self, Process};
 
-/// How often it is looked whether something ended.
+/// The interval between checks for an exit, a signal or the deadline.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The signals that ask a run to end: the last one that came.
+/// The latest termination signal received, or 0 if none is pending.
 #[derive(Debug, Clone)]
 pub struct Signals(Arc<AtomicUsize>);
 
 impl Signals {
-    /// Takes them from now on, but for those that this process was started to ignore.
+    /// Installs handlers for the termination signals, except those that were ignored when the process started.
     pub fn watch() -> io::Result<Self> {
         let last = Arc::new(AtomicUsize::new(0));
         for signal in heeded(&[SIGINT, SIGQUIT, SIGTERM, SIGHUP]) {
@@ -47,7 +47,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Starts a command, given as its words; nothing if there are none.
+    /// Starts the command line `words`. Returns `None` if it is empty.
     pub fn start(words: &[String], environment: &[(&str, String)]) -> Result<Option<Self>> {
         let Some((name, rest)) = words.split_first() else { return Ok(None) };
         let shares_terminal = io::stdin().is_terminal();
@@ -65,7 +65,7 @@ impl Client {
         Process::of(i32::try_from(self.child.id()).ok()?, !self.shares_terminal)
     }
 
-    /// Ends it.
+    /// Terminates the command and reaps it.
     pub fn end(&mut self) {
         let process = self.process();
         process::end_all(|| process.into_iter().filter(Process::is_alive).collect::<BTreeSet<_>>());
@@ -73,7 +73,7 @@ impl Client {
     }
 }
 
-/// What ended the waiting.
+/// The reason why [`wait`] returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// The command ended by itself.
@@ -85,7 +85,7 @@ pub enum Ending {
 }
 
 impl Ending {
-    /// The exit status that says the same, as a shell would have it.
+    /// The corresponding exit status. As in a shell, signal N gives 128 + N.
     pub fn code(self) -> u8 {
         let of_signal = |signal: i32| 128 + signal;
         let code = match self {
@@ -97,8 +97,8 @@ impl Ending {
     }
 }
 
-/// Waits until the command ends or a signal comes; without a command for the time `end`, or for a signal. `check` is
-/// asked now and then whether everything is still well.
+/// Waits for a signal or the command's exit; without a command, for a signal or until `end` has elapsed. An error from
+/// `check`, which is called on every poll, aborts the wait.
 pub fn wait(
     client: &mut Option<Client>,
     end: Option<Duration>,

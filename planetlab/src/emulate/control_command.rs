@@ -1,4 +1,4 @@
-//! `violet-testbed control`: tells a running `emulate` one thing and prints the answer.
+//! `violet-testbed control`: sends one command to a running `emulate` and prints the reply.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use violet_world::control;
 
 use crate::emulate::clean::directory_argument;
 
-/// Describes `control`.
+/// Defines the `control` subcommand.
 pub fn command() -> Command {
     Command::new("control")
         .about(
@@ -32,7 +32,7 @@ pub fn command() -> Command {
         )
 }
 
-/// The socket, where it is not in the directory.
+/// The `--control` argument, which overrides the control socket's path.
 pub fn control_argument() -> Arg {
     Arg::new("control")
         .long("control")
@@ -41,7 +41,7 @@ pub fn control_argument() -> Arg {
         .help("The control socket [default: DIR/control]")
 }
 
-/// Does `control`.
+/// Runs `control`.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory: &PathBuf = matches.get_one("dir").expect("has a default");
     let socket = matches.get_one("control").cloned().unwrap_or_else(|| directory.join("control"));

@@ -1,4 +1,4 @@
-//! `violet-testbed emulate`: makes a world, runs a command in it or waits, and removes the world.
+//! `violet-testbed emulate`: creates an emulated network, runs a command in it or waits, and removes the network.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,7 +14,7 @@ use crate::emulate::clean::directory_argument;
 use crate::emulate::client::{self, Client, Ending, Signals};
 use crate::emulate::control_command::control_argument;
 
-/// What every driver of the link model is told on the command line.
+/// The command-line options that `emulate` and `proxy` share.
 pub struct LinkArguments {
     /// The links with their timeline.
     pub links: Links,
@@ -60,7 +60,7 @@ impl LinkArguments {
             ))
     }
 
-    /// Reads them.
+    /// Reads the options and loads the scenario or preset.
     pub fn read(matches: &ArgMatches) -> Result<Self> {
         let wishes = Wishes {
             nodes: matches.get_one("nodes").copied(),
@@ -93,7 +93,7 @@ c1. DIR/emulator.json lists all endpoints.
 Exit status: the command's, 128 + N if signal N came first; 1 if the router
 fell behind.";
 
-/// Describes `emulate`.
+/// Defines the `emulate` subcommand.
 pub fn command() -> Command {
     let command = Command::new("emulate")
         .about("Emulate a wide-area network on this machine and run a command in it; needs root on Linux")
@@ -102,7 +102,7 @@ pub fn command() -> Command {
     LinkArguments::add_to(command)
 }
 
-/// Does `emulate`.
+/// Runs `emulate`.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     needs_root().map_err(anyhow::Error::msg)?;
     let LinkArguments { links, directory, end, words, .. } = LinkArguments::read(matches)?;
@@ -145,7 +145,7 @@ fn live(session: &mut Session, words: &[String], end: Option<Duration>, signals:
     })
 }
 
-/// Prints the self-report and decides the exit status.
+/// Prints the router's report and any cleanup failures, and returns the exit status.
 fn conclude(ending: Ending, removal: &Removal, report: &Report) -> ExitCode {
     eprint!("{report}");
     removal.failed.iter().for_each(|thing| eprintln!("violet-testbed: {thing}"));

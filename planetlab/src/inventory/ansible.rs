@@ -1,9 +1,9 @@
-//! An inventory as one of Ansible (INI).
+//! Exports an inventory in Ansible's INI format.
 
 use super::{Inventory, quoted};
 use std::fmt::Write as _;
 
-/// The file's text.
+/// Renders the inventory as an Ansible INI file.
 pub fn text(inventory: &Inventory) -> String {
     let mut out = String::from("[violet]\n");
     for host in &inventory.hosts {
@@ -16,7 +16,7 @@ pub fn text(inventory: &Inventory) -> String {
         pair("ansible_port", host.ssh_port.map(|port| port.to_string()));
         pair("ansible_user", host.user.clone());
         pair("ansible_ssh_private_key_file", host.identity.as_ref().map(|path| path.display().to_string()));
-        // Ansible parts the arguments once more, after it has read the file.
+        // Options are quoted twice, because Ansible splits the SSH arguments again after parsing the file.
         let option = |option: &String| format!("-o {}", word(option.clone(), quoted_within));
         let options: Vec<String> = host.ssh_options.iter().map(option).collect();
         pair("ansible_ssh_common_args", (!options.is_empty()).then(|| options.join(" ")));
@@ -29,13 +29,14 @@ pub fn text(inventory: &Inventory) -> String {
     out
 }
 
-/// Ansible parts lines and arguments as a shell does, comments included; other words are easier to read as they are.
+/// Quotes `text` if Ansible's shell-like splitting or comment syntax would change it. Other words stay bare, for
+/// readability.
 fn word(text: String, quote: fn(&str) -> String) -> String {
     let is_special = |c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '\\' | '#');
     if text.contains(is_special) { quote(&text) } else { text }
 }
 
-/// As [`quoted`], with the quotes that need no care within those.
+/// Like [`quoted`], but with double quotes, which need no escaping inside single quotes.
 fn quoted_within(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""))
 }

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use violet_cli_support::text;
 
-/// Longest file of another tool.
+/// The size limit of a file to import.
 const IMPORT_BYTES_MAX: usize = 64 << 20;
 
-/// What an inventory looks like; `import` makes one that can be mended.
+/// The example inventory in `--help`.
 const EXAMPLE: &str = r#"An inventory is a TOML file. Only name and host are required; [defaults] sets
 other keys for all hosts:
 
@@ -34,7 +34,7 @@ other keys for all hosts:
   site = "frankfurt"                # also region, provider, labels = ["x"],
                                     # cores, memory_mib"#;
 
-/// Describes the sub-command.
+/// Defines the subcommand and its arguments.
 #[must_use]
 pub fn command() -> Command {
     let file = |help: &'static str| {
@@ -124,14 +124,14 @@ fn import(matches: &ArgMatches) -> Result<ExitCode> {
     if hosts.is_empty() {
         bail!(fail(format!("no hosts found: {}", import::wanted(kind))));
     }
-    // CloudLab says who may log in.
+    // A CloudLab manifest lists the valid logins, so there `--user` only selects among them.
     for host in hosts.iter_mut().filter(|host| kind != "cloudlab" && host.user.is_none()) {
         host.user = named.cloned();
     }
     let inventory = Inventory { path: file.clone(), gossip: None, settings: Default::default(), hosts };
     let written = inventory.to_toml();
-    // What the other tool had may still be wrong for us, such as a name twice. The file is written all the same, to be
-    // mended.
+    // Imported data may be invalid as an inventory, for example with duplicate names. It is written anyway, for the
+    // user to fix.
     let is_good = match super::read::parse(matches.get_one::<PathBuf>("output").unwrap_or(file), &written) {
         Ok(_) => true,
         Err(error) => {
@@ -196,7 +196,7 @@ fn row(host: &Host) -> [String; 9] {
 
 /// Rows of cells as lines with columns of even width.
 pub fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
-    // Names come from users' files.
+    // Cells come from users' files, so they are sanitized for the terminal.
     let rows: Vec<[String; N]> =
         rows.iter().map(|row| row.each_ref().map(|cell| text::shown(cell))).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);

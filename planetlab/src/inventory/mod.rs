@@ -36,7 +36,7 @@ use violet_cli_support::text;
 
 pub use command::{aligned, command, run};
 
-/// Longest inventory.
+/// The size limit of an inventory file.
 const BYTES_MAX: usize = 16 << 20;
 /// File that is read when none is named.
 pub const FILE_DEFAULT: &str = "inventory.toml";
@@ -44,9 +44,9 @@ pub const FILE_DEFAULT: &str = "inventory.toml";
 pub const REMOTE_DIR_DEFAULT: &str = "violet";
 /// Port of a node when the inventory names none.
 pub const NODE_PORT_DEFAULT: u16 = 4410;
-/// Longest name of a site that a node takes.
+/// The longest site name that a node accepts.
 pub const SITE_BYTES_MAX: usize = 32;
-/// Most hosts. A cluster has at most some hundreds of members.
+/// The maximum number of hosts in an inventory. A cluster has at most a few hundred members.
 pub const HOSTS_MAX: usize = 1_000;
 
 /// All hosts and what their nodes are started with.
@@ -65,9 +65,9 @@ pub struct Inventory {
 /// One host.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Host {
-    /// What people call it: letters, digits, `.`, `_` and `-`.
+    /// The host's unique name, made of letters, digits, `.`, `_` and `-`.
     pub name: String,
-    /// What ssh is asked for: a name, an address or an alias of ssh's own configuration.
+    /// The SSH destination: a DNS name, an address or an `ssh_config` alias.
     pub host: String,
     /// Port of its sshd; none leaves it to ssh's configuration.
     pub ssh_port: Option<u16>,
@@ -77,7 +77,7 @@ pub struct Host {
     pub identity: Option<PathBuf>,
     /// More options for ssh, each `Name=value`.
     pub ssh_options: Vec<String>,
-    /// Where everything goes on the host.
+    /// The deployment directory on the host, absolute or relative to the home directory.
     pub dir: String,
     /// IP address at which members and clients reach its node; none means that of `host`.
     pub node_address: Option<IpAddr>,
@@ -85,17 +85,17 @@ pub struct Host {
     pub node_listen: Option<IpAddr>,
     /// UDP and TCP port of its node.
     pub node_port: u16,
-    /// Where it stands. Hosts of one site fail together, so no two replicas of a key are on one while there are enough.
+    /// The host's failure domain. A key's replicas are placed in different sites, if there are enough.
     pub site: Option<String>,
-    /// Part of the world.
+    /// The geographic region, such as `eu`.
     pub region: Option<String>,
     /// The company or project that runs it.
     pub provider: Option<String>,
-    /// Words to choose by.
+    /// Free-form tags, such as `tz=Europe/Berlin`.
     pub labels: Vec<String>,
-    /// Cores, as far as is known without asking it.
+    /// The declared number of CPU cores.
     pub cores: Option<u32>,
-    /// Memory in MiB, as far as is known without asking it.
+    /// The declared memory size.
     pub memory_mib: Option<u64>,
 }
 
@@ -194,14 +194,14 @@ impl Inventory {
         self.hosts.iter().collect()
     }
 
-    /// The file that describes this inventory.
+    /// Serializes the inventory as TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
         read::write(self)
     }
 }
 
-/// The nearest name of a site that a node takes: what may not be in it becomes '-', what is too long is cut off.
+/// Turns `text` into a valid site name, by replacing invalid characters with '-' and truncating it.
 fn site_of(text: &str) -> String {
     let is_bad = |c: char| c.is_whitespace() || c.is_control() || matches!(c, ':' | '#');
     let mut site: String = text.chars().map(|c| if is_bad(c) { '-' } else { c }).collect();
@@ -209,7 +209,7 @@ fn site_of(text: &str) -> String {
     site
 }
 
-/// A text as one word of a shell.
+/// Quotes `text` as one word for a POSIX shell.
 #[must_use]
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))

@@ -1,4 +1,4 @@
-//! Inventory files as text: checking one, and writing one.
+//! Parses, validates and serializes inventory files.
 //!
 //! The file is walked key by key rather than handed to a derived reader, because a message has to name the host and
 //! the key, and a misspelt key must not pass in silence.
@@ -12,9 +12,9 @@ use toml::{Table, Value};
 
 /// Longest name of a host, so that tables stay readable.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Keys that are a host's own and cannot be a default.
+/// Per-host keys, which are not allowed in `[defaults]`.
 const OWN_KEYS: [&str; 4] = ["name", "host", "node_address", "node_listen"];
-/// Settings that are set for each node, so that the inventory must not.
+/// Node settings that the testbed derives itself, and therefore rejects in the inventory's `settings`.
 const NODE_OWN_SETTINGS: [&str; 6] = ["listen", "advertise", "servers", "cluster-key-file", "site", "gossip"];
 
 /// Reads a file's text; the error is one line.
@@ -174,7 +174,7 @@ fn text(place: &str, key: &str, value: &Value) -> Result<String> {
     })
 }
 
-/// A text that ssh takes as one argument and not for a flag.
+/// Reads a string that is safe as an ssh argument: no whitespace and no leading '-'.
 fn word(place: &str, key: &str, value: &Value) -> Result<String> {
     let word = text(place, key, value)?;
     if word.starts_with('-') || word.contains(char::is_whitespace) {
@@ -195,7 +195,7 @@ fn name(place: &str, value: &Value) -> Result<String> {
     Ok(name)
 }
 
-/// The site goes to the nodes as the second column of their list of servers.
+/// Reads a site name. It must be valid as the second column of the nodes' server list.
 fn site(place: &str, value: &Value) -> Result<String> {
     let site = text(place, "site", value)?;
     if site != super::site_of(&site) {
@@ -208,7 +208,7 @@ fn site(place: &str, value: &Value) -> Result<String> {
     Ok(site)
 }
 
-/// The directory is part of the shell scripts that run on the host, so it has to be plain.
+/// Reads a host's `dir`. Only plain paths are allowed, because it appears in shell scripts on the host.
 fn directory(place: &str, value: &Value) -> Result<String> {
     let dir = word(place, "dir", value)?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
@@ -247,7 +247,7 @@ fn options(place: &str, key: &str, value: &Value) -> Result<Vec<String>> {
         if ["ControlMaster", "BatchMode"].iter().any(|own| name.eq_ignore_ascii_case(own)) {
             bail!("{place}: {key}: {name}: is set by the testbed and cannot be overridden");
         }
-        // With one socket for all, the first host would be given the commands of all.
+        // With one shared control socket, all commands would go to the first host.
         if name.eq_ignore_ascii_case("ControlPath") && !option.contains("%C") {
             bail!(
                 "{place}: {key}: '{option}' is not allowed; include %C so that each host has its own \
@@ -258,7 +258,8 @@ fn options(place: &str, key: &str, value: &Value) -> Result<Vec<String>> {
     Ok(options)
 }
 
-/// Two hosts under one name, or two nodes at one address, would overwrite each other's files or refuse to start.
+/// Rejects duplicate names, node addresses and directories. Such hosts would overwrite each other's files or fail to
+/// start.
 fn check_distinct(file: &str, hosts: &[Host]) -> Result<()> {
     let mut names: HashMap<&str, ()> = HashMap::new();
     let mut nodes: HashMap<_, &str> = HashMap::new();
@@ -287,7 +288,7 @@ fn check_distinct(file: &str, hosts: &[Host]) -> Result<()> {
     Ok(())
 }
 
-/// The text of an inventory; every key is spelt out at its host.
+/// Serializes an inventory, with all keys in the `[[host]]` sections and no `[defaults]`.
 pub fn write(inventory: &Inventory) -> String {
     let mut out = String::new();
     let line = |out: &mut String, key: &str, value: Value| {
@@ -317,7 +318,7 @@ pub fn write(inventory: &Inventory) -> String {
     out
 }
 
-/// What a host says otherwise than by default.
+/// The keys and values of a host that differ from the built-in defaults.
 fn pairs(host: &Host) -> Vec<(&'static str, Value)> {
     let text = |text: &Option<String>| text.as_deref().map(Value::from);
     let ip = |address: Option<std::net::IpAddr>| address.map(|address| Value::from(address.to_string()));

@@ -17,17 +17,18 @@ use super::timing::Round;
 use crate::inventory::{Host, Inventory};
 use crate::remote::{Fleet, quoted};
 
-/// Above the longest round that `--samples` allows. The library's timeouts end a failing task much sooner.
+/// The timeout of a task, longer than any round that `--samples` allows. The library's timeouts end a failing task much
+/// sooner.
 const TASK_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 /// What an agent does.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// Returns [`super::timing::Timings`].
+    /// Times a round of operations, and returns [`super::timing::Timings`].
     Time(Round),
-    /// Returns the error of each write that failed.
+    /// Stores a data set, and returns the error of each failed write.
     Store(Dataset),
-    /// Removes these keys, and returns the errors likewise.
+    /// Removes the keys, and returns the error of each failed removal.
     Remove(Vec<Vec<u8>>),
 }
 
@@ -46,7 +47,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Connects to nothing yet.
+    /// Resolves the nodes' addresses. SSH connections are opened on first use.
     pub fn new(inventory: &Inventory) -> Result<Self> {
         let servers = inventory.hosts.iter().map(Host::node).collect::<Result<_>>()?;
         Ok(Self { fleet: Fleet::new()?, servers })
@@ -66,12 +67,12 @@ impl Agents {
     }
 }
 
-/// Describes `latency-agent`.
+/// Defines the `latency-agent` subcommand.
 pub fn command() -> Command {
     Command::new("latency-agent").about("Run one task of 'latency' on this host").hide(true)
 }
 
-/// Does `latency-agent`.
+/// Runs `latency-agent`.
 pub fn run(_: &ArgMatches) -> Result<ExitCode> {
     let Request { servers, local, task } = serde_json::from_reader(io::stdin().lock())?;
     let mut library = Client::new(servers)?.with_zero_hop();

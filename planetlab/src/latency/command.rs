@@ -22,7 +22,7 @@ const SMALL: [Operation; 5] =
     [Operation::CoursePut, Operation::CourseGet, Operation::Set, Operation::Hit, Operation::Miss];
 const BULKY: [Operation; 3] = [Operation::SetMany, Operation::SetLarge, Operation::GetLarge];
 
-/// Describes `latency`.
+/// Defines the `latency` subcommand.
 pub fn command() -> Command {
     Command::new("latency")
         .about("Measure each operation's latency and physical limit from each site, for the report")
@@ -44,7 +44,7 @@ pub fn command() -> Command {
         )
 }
 
-/// Does `latency`. The status is 1 if any call or host failed.
+/// Runs `latency`. The status is 1 if any call or host failed.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let inventory = Inventory::from_matches(matches)?;
     let hosts = hosts(&inventory, matches)?;
@@ -93,7 +93,7 @@ fn hosts<'a>(inventory: &'a Inventory, matches: &ArgMatches) -> Result<Vec<&'a H
 /// A measurement in progress.
 struct Survey<'a> {
     agents: Agents,
-    /// In the order of the measurement's origins.
+    /// The measuring hosts, in the order of `measurement.origins`.
     hosts: Vec<&'a Host>,
     at_once: usize,
     measurement: Measurement,

@@ -12,13 +12,13 @@ use violet_client::Client;
 pub struct Dataset {
     /// What the keys begin with.
     pub prefix: String,
-    /// Their number.
+    /// The number of keys.
     pub keys: usize,
     /// The size of each value.
     pub value_bytes: usize,
     /// Concurrent writes.
     pub at_once: usize,
-    /// Single course PUTs to the host's own node, instead of the library's `set_many`.
+    /// Whether to send single course-protocol PUTs to the host's own node, instead of using the library's `set_many`.
     pub is_course: bool,
 }
 

@@ -28,7 +28,8 @@ impl Distances {
         })
     }
 
-    /// Describes a call that needed all replicas, or any one, of each replica set.
+    /// Builds a call's sample with its physical limit. `needs_all` says whether the call had to reach every replica of
+    /// each set, or only the nearest.
     pub fn sample(&self, latency: Duration, replica_sets: &[&[u16]], needs_all: bool) -> Sample {
         let worst = |choose: fn(f64, f64) -> f64| {
             let of_set = |set: &&[u16]| set.iter().map(|member| self.0[usize::from(*member)]).reduce(choose);

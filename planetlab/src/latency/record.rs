@@ -12,11 +12,11 @@ use crate::{files, when};
 
 /// The size of all values except the large ones.
 pub const SMALL_BYTES: usize = 100;
-/// Too large for a datagram, so it travels over TCP.
+/// The size of a large value. It does not fit a datagram, so it travels over TCP.
 pub const LARGE_BYTES: usize = 100_000;
-/// The keys of one [`Operation::SetMany`].
+/// The number of keys in one [`Operation::SetMany`].
 pub const BATCH_KEYS: usize = 100;
-/// The keys that one [`Operation::Scan`] lists.
+/// The number of keys that one [`Operation::Scan`] lists.
 pub const SCAN_KEYS: usize = 10_000;
 
 /// One run of `latency`.
@@ -28,7 +28,7 @@ pub struct Measurement {
     pub is_strict: bool,
     /// The hosts that measured.
     pub origins: Vec<Origin>,
-    /// What kept a host from doing a part of its work.
+    /// The errors of whole agent tasks, as opposed to single calls.
     pub errors: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ pub struct Origin {
     pub host: String,
     /// Its site, or else its name.
     pub site: String,
-    /// Its calls.
+    /// The samples and failures of each operation.
     pub operations: BTreeMap<Operation, Series>,
 }
 
@@ -63,10 +63,10 @@ pub enum Operation {
 pub struct Series {
     /// The warm calls with a correct result.
     pub samples: Vec<Sample>,
-    /// The cold ones, which may have had to fetch the placement or to open connections.
+    /// The successful cold calls, which may have had to fetch the placement or to open connections.
     #[serde(default)]
     pub cold: Vec<Sample>,
-    /// The error of each other one.
+    /// The error of each failed call.
     pub failures: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ pub struct Sample {
 }
 
 impl Measurement {
-    /// Writes it, and returns the file.
+    /// Saves the measurement, and returns the file's path.
     pub fn save(&self, directory: &Path) -> Result<PathBuf> {
         let file = directory.join(format!("latency/{}.json", when::in_name(self.started_unix_seconds)));
         files::write(&file, &serde_json::to_vec(self)?)?;

@@ -23,9 +23,9 @@ pub struct Round {
     pub prefix: String,
     /// The operations.
     pub operations: Vec<Operation>,
-    /// Initial cold calls of each, in which the library fetches the placement.
+    /// The number of initial cold calls per operation, in which the library fetches the placement.
     pub warm_up: usize,
-    /// Warm calls of each.
+    /// The number of warm calls per operation.
     pub samples: usize,
 }
 
@@ -34,12 +34,12 @@ pub struct Round {
 pub struct Timings {
     /// Whether the cluster has `consistency=strict`.
     pub is_strict: bool,
-    /// The calls.
+    /// The samples and failures of each operation.
     pub operations: BTreeMap<Operation, Series>,
 }
 
 impl Round {
-    /// Performs it. Course requests go to the `local` node.
+    /// Runs and times the round. Course-protocol requests go to the `local` node.
     pub fn time(&self, mut library: Client, local: SocketAddr) -> Result<Timings> {
         let placement = library.fetch_placement(local)?;
         let stats: Value = serde_json::from_str(&library.stats(local)?)?;
@@ -65,8 +65,8 @@ impl Round {
             .collect()
     }
 
-    /// The number of each call's keys, and whether it is cold. New keys have other replicas, and so other connections.
-    /// A bulky call is therefore warm only if it repeats the previous one.
+    /// The calls to make, as (index of the key set, whether the call is cold). New keys have other replicas and need
+    /// other connections, so a bulky call is warm only if it repeats the previous one.
     fn calls(&self, operation: Operation) -> Vec<(usize, bool)> {
         let both = (0..self.warm_up + self.samples).flat_map(|call| [(call, true), (call, false)]);
         both.filter(

@@ -12,11 +12,11 @@ use super::keeper::{Paths, PidFile, boot};
 use crate::probe::facts;
 use crate::setup::{HostSetup, NodeSetup};
 
-/// Those below `net` that change the results most.
+/// The `net.*` sysctls that affect the results most, as (group, name).
 const SYSCTLS: [(&str, &str); 3] =
     [("ipv4", "tcp_congestion_control"), ("ipv4", "tcp_slow_start_after_idle"), ("core", "rmem_max")];
 
-/// Describes the host with this directory.
+/// Describes this host and the node that is deployed in `dir`.
 pub fn host(dir: &Path) -> Result<HostSetup> {
     let (facts, cpus) = (facts::gather(dir), read("/proc/cpuinfo"));
     let model =
@@ -51,7 +51,8 @@ fn node(pid: i32) -> Option<NodeSetup> {
     })
 }
 
-/// A variable counts only if `help` lists its setting: any other may hold a secret, and reports get published.
+/// Extracts a node's settings from its command line and environment. A `VIOLET_*` variable is included only if `help`
+/// lists its setting, because others may hold secrets and reports get published.
 fn settings(flags: &str, environment: &str, help: &str) -> BTreeMap<String, String> {
     let variables = environment.split('\0').filter_map(|it| it.strip_prefix("VIOLET_")?.split_once('='));
     let variables = variables

@@ -1,16 +1,15 @@
-//! The keeper: the process on a host that is the parent of its node.
+//! The keeper: the supervisor process that runs a node on a host.
 //!
-//! It leads a session and a process group of its own, raises the limit of open files and starts the node. It writes
-//! down both processes ([`PidFile`]) and each line that the node prints, with the time (in seconds since 1970, by the
-//! host's clock) and where it came from:
+//! It starts its own session and process group, raises the open file limit and starts the node. It records both
+//! processes in a [`PidFile`], and logs each line that the node prints with the host's Unix time and the stream:
 //!
 //! ```text
 //! 1764561600.123456 out violet: ready on 203.0.113.7:4410, …
 //! 1764561700.000001 end signal 9
 //! ```
 //!
-//! The last line of a node's life says how it ended, so that a crash can be read from the log afterwards. The keeper
-//! does not start a node anew: what a test kills shall stay dead.
+//! A final `end` line records how the node exited, so that a crash shows in the log. The keeper never restarts a node,
+//! because one that a test has killed must stay down.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -24,17 +23,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 use violet_cli_support::process::Status;
 
-/// Longest line of a node that is kept.
+/// Longer output lines are split into several log lines.
 const LINE_BYTES_MAX: u64 = 16 * 1024;
 
-/// Where things are in a host's directory.
+/// The paths of a node's files on its host.
 pub struct Paths {
     /// The node's own directory, in which it runs.
     pub node: PathBuf,
 }
 
 impl Paths {
-    /// Those of the host's directory.
+    /// The paths below the deployment directory `dir`.
     pub fn of(dir: &Path) -> Self {
         Self { node: dir.join("node") }
     }
@@ -44,12 +43,12 @@ impl Paths {
         self.node.join("node.pid")
     }
 
-    /// What the node said.
+    /// The node's log file.
     pub fn log(&self) -> PathBuf {
         self.node.join("node.log")
     }
 
-    /// All members.
+    /// The file that lists all members.
     pub fn servers(&self) -> PathBuf {
         self.node.join("servers.txt")
     }
@@ -60,17 +59,17 @@ impl Paths {
     }
 }
 
-/// A process that cannot be mistaken for a later one with the same number.
+/// A process, identified by PID and start time because PIDs are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// Its number.
+    /// The process id.
     pub pid: i32,
-    /// When it was started, in the kernel's ticks since the host's start.
+    /// The start time, in clock ticks since boot.
     pub start: u64,
 }
 
 impl Process {
-    /// The process of that number, if there is one that has not ended.
+    /// Looks up a PID. Returns `None` if the process has exited.
     pub fn find(pid: i32) -> Option<Self> {
         let status = Status::of(pid).filter(|status| !status.has_ended())?;
         Some(Self { pid, start: status.start_ticks })
@@ -85,24 +84,24 @@ impl Process {
 /// The keeper and its node on a host: written by the keeper, removed by a stop.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PidFile {
-    /// The keeper, whose number is also that of the process group.
+    /// The supervisor. Its PID is also the process group id.
     pub keeper: Process,
     /// The node.
     pub node: Process,
-    /// The host's start, because ticks begin anew with it.
+    /// The kernel's boot id, because process start times are comparable only within one boot.
     pub boot: String,
     /// When the node was started, in seconds since 1970 by the host's clock.
     pub since: f64,
     /// The user who started it.
     pub owner: String,
-    /// Its release.
+    /// The hash of the release from which the node was started.
     pub release: String,
     /// Where it listens.
     pub listen: String,
 }
 
 impl PidFile {
-    /// Reads it; none when there is none.
+    /// Reads the PID file, if it exists.
     pub fn read(paths: &Paths) -> Result<Option<Self>> {
         let path = paths.pid_file();
         let text = match std::fs::read(&path) {
@@ -114,7 +113,7 @@ impl PidFile {
         Ok(Some(read))
     }
 
-    /// The processes of it that still run.
+    /// The recorded processes that are still running; none after a reboot.
     pub fn alive(&self) -> Vec<Process> {
         if self.boot != boot() {
             return Vec::new();
@@ -123,7 +122,7 @@ impl PidFile {
     }
 }
 
-/// Names this start of the host.
+/// The kernel's boot id.
 pub fn boot() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
@@ -133,12 +132,12 @@ pub fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// Writes a file whole: beside its place, then renamed, readable for its owner alone.
+/// Writes a file with mode 0600, atomically by renaming a temporary one.
 pub fn write_private(path: &Path, contents: &[u8]) -> Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let name = || path.display().to_string();
     let beside = path.with_extension("new");
-    // One that a crash has left may have other permissions.
+    // A temporary file left by a crash may have other permissions.
     drop(std::fs::remove_file(&beside));
     let mut file =
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside).with_context(name)?;
@@ -150,7 +149,7 @@ pub fn write_private(path: &Path, contents: &[u8]) -> Result<()> {
 /// Runs a node to its end. `arguments` are those of `violet`.
 ///
 /// # Errors
-/// One line, when it could not be started; it is in the log as well, because the keeper's own output is not read.
+/// The node could not be started. The error also goes to the log, because the keeper's own output is discarded.
 pub fn keep(dir: &Path, owner: &str, listen: &str, arguments: &[String]) -> Result<()> {
     let paths = Paths::of(dir);
     let log = OpenOptions::new().append(true).create(true).open(paths.log());
@@ -172,7 +171,7 @@ fn run_node(
 ) -> Result<()> {
     nix::unistd::setsid().context("setsid")?;
     raise_limits();
-    // A signal tells the whole group to end, and the keeper must outlive it to see how the node ends.
+    // Termination signals go to the whole process group, and the keeper must survive them to log the node's exit.
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT, signal_hook::consts::SIGHUP] {
         signal_hook::flag::register(signal, Arc::new(AtomicBool::new(false)))?;
     }
@@ -192,7 +191,7 @@ fn run_node(
     ];
     let own = i32::try_from(std::process::id()).expect("a process's number is positive and small");
     let child = i32::try_from(node.id()).expect("a process's number is positive and small");
-    // A node that has ended already is still there until it is waited for; its start is not asked for then.
+    // A node that has already exited is a zombie, which `find` ignores. It is recorded with start time 0.
     let process = |pid| Process::find(pid).unwrap_or(Process { pid, start: 0 });
     let file = PidFile {
         keeper: process(own),
@@ -211,7 +210,7 @@ fn run_node(
         return Err(failure);
     }
     let node_dir = paths.node.clone();
-    // It ends with this process.
+    // The sampler thread is not joined; it ends with the node or with this process.
     std::thread::spawn(move || crate::memory::record(&node_dir, child));
     let status = node.wait()?;
     for reader in readers {
@@ -221,10 +220,10 @@ fn run_node(
     Ok(())
 }
 
-/// As many open files as the host allows.
+/// Raises the soft limit of open files to the hard limit.
 fn raise_limits() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    // Where it cannot be raised the node runs with what there is.
+    // On failure, the node runs with the current limit.
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }

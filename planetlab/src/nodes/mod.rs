@@ -27,18 +27,18 @@ use std::process::ExitCode;
 
 pub use on_host::LogLine;
 
-/// Settings that are set for each node and cannot be given.
+/// Node settings that the testbed derives from the inventory, and that `--set` therefore rejects.
 const OWN_SETTINGS: [&str; 5] = ["listen", "advertise", "servers", "cluster-key-file", "site"];
 
 /// What `--locked` sets, as `violet print config --locked` does.
 const LOCKED_SETTINGS: [(&str, &str); 2] = [("admin-commands", "key"), ("verify-source", "on")];
-/// It sets this too, unless that would split a running cluster; see [`Given::encrypted`].
+/// A further setting of `--locked`, omitted if it would split a running cluster; see [`Given::encrypted`].
 const LOCKED_ENCRYPTION: (&str, &str) = ("peer-encryption", "require");
 
-/// Where, in this machine's directory, what was given to the last start is kept.
+/// The file in the local directory that stores the options of the last start.
 const GIVEN_FILE: &str = "settings.json";
 
-/// Describes `start`.
+/// Defines the `start` subcommand.
 #[must_use]
 pub fn start_command() -> Command {
     Command::new("start")
@@ -48,13 +48,13 @@ pub fn start_command() -> Command {
         .arg(force())
 }
 
-/// Describes `stop`.
+/// Defines the `stop` subcommand.
 #[must_use]
 pub fn stop_command() -> Command {
     Command::new("stop").about("Stop the node on every host").args(args()).arg(force())
 }
 
-/// Describes `status`.
+/// Defines the `status` subcommand.
 #[must_use]
 pub fn status_command() -> Command {
     let json =
@@ -62,7 +62,7 @@ pub fn status_command() -> Command {
     Command::new("status").about("Show the status of every node").args(args()).arg(json)
 }
 
-/// Describes `restart`.
+/// Defines the `restart` subcommand.
 #[must_use]
 pub fn restart_command() -> Command {
     Command::new("restart")
@@ -117,14 +117,14 @@ fn node_args() -> [Arg; 3] {
 /// Runs `start`.
 ///
 /// # Errors
-/// One line for bad input. Hosts that fail are named, and the status is 1.
+/// Invalid input or a local failure. Failures on hosts are printed instead, and give exit status 1.
 pub fn start(matches: &ArgMatches) -> Result<ExitCode> {
     let (plan, fleet) = (Plan::of(matches, Action::Start)?, Fleet::new()?);
     let results = fleet.on_all(&plan.inventory.all(), at_once(matches), |host| plan.start(&fleet, host));
     let list = local_dir(matches).join("servers.txt");
     std::fs::write(&list, plan.addresses()).with_context(|| list.display().to_string())?;
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();
-    // Settings with which no node starts would keep the next start from working, too.
+    // Settings are saved only if a node started with them. Invalid ones would break the next start too.
     if failed < results.len() {
         plan.given.keep(&local_dir(matches))?;
     }
@@ -195,7 +195,7 @@ fn are_one_cluster(results: &PerHost<'_, Status>) -> bool {
     first.is_some() && results.iter().all(|(_, result)| counted(result) == first)
 }
 
-/// How the nodes of these hosts are.
+/// Queries the status of each host's node.
 pub fn statuses<'a>(fleet: &Fleet, hosts: &[&'a Host], at_once: usize) -> PerHost<'a, Status> {
     fleet.on_all(hosts, at_once, |host| status_of(fleet, host))
 }
@@ -206,13 +206,13 @@ fn status_of(fleet: &Fleet, host: &Host) -> Result<Status, HostError> {
 }
 
 fn stop_node(fleet: &Fleet, host: &Host, is_forced: bool) -> Result<bool, HostError> {
-    // A full disk is a reason to stop a node, not one to keep it.
+    // Stopping must work even on a full disk, where the lock file cannot be written.
     let script = locked_if_possible(host, "stop", is_forced, &changing_script(host, "stop"));
     answer(host, &fleet.run(host, &script, &[], SHORT_DEADLINE)?)
 }
 
-/// Calls this program on the host. Not by `exec`: the shell may hold a lock that it has to release. Status 2 means that
-/// the program there does not know the command.
+/// A script that runs `violet-testbed on-host NAME`. It avoids `exec`, because the shell may have to release a lock
+/// afterwards. Status 2 means that the deployed version does not know the command.
 fn on_host_script(host: &Host, name: &str) -> String {
     format!(
         "D={}\n[ -x \"$D/current/violet-testbed\" ] || {{ echo \"nothing is deployed; run 'violet-testbed deploy'\" >&2; exit 1; }}\n\
@@ -222,12 +222,12 @@ fn on_host_script(host: &Host, name: &str) -> String {
     )
 }
 
-/// The same for commands that a run would notice: runs that are going on on the host are printed before the answer.
+/// Like [`on_host_script`], but first prints the runs in progress, which starting or stopping the node would disturb.
 fn changing_script(host: &Host, name: &str) -> String {
     runs_script(host) + &on_host_script(host, name)
 }
 
-/// Reads the answer to a [`changing_script`] and tells the runs.
+/// Parses the JSON result of a [`changing_script`], and warns of the runs in progress.
 fn answer<T: serde::de::DeserializeOwned>(host: &Host, output: &Output) -> Result<T, HostError> {
     let text = output.text();
     let (runs, answer) = text.rsplit_once('\n').unwrap_or(("", &text));
@@ -254,7 +254,7 @@ enum Action {
 /// What the nodes are to be started with.
 struct Plan {
     inventory: Inventory,
-    /// All members with their sites, one a line. Those of the whole inventory, also when only some hosts are worked on.
+    /// The server list: one member per line, with its site. It includes the hosts that `--only` excludes.
     servers: String,
     key: String,
     settings: Vec<(String, String)>,
@@ -267,7 +267,8 @@ impl Plan {
     fn of(matches: &ArgMatches, action: Action) -> Result<Self> {
         let inventory = Inventory::from_matches(matches)?;
         let whole = Inventory::read(&inventory.path)?;
-        // A host whose name cannot be looked up is named when it is its turn; the others do not wait for it.
+        // A host whose name does not resolve is omitted here, so that the others can start. Its own start reports the
+        // error.
         let members: Vec<String> = whole.hosts.iter().filter_map(member).collect();
         Self::new(inventory, &members, Given::of(matches, action)?, matches)
     }
@@ -295,7 +296,7 @@ impl Plan {
         })
     }
 
-    /// The list of servers as any client takes it.
+    /// The server list without sites, which any client can read.
     fn addresses(&self) -> String {
         let addresses = self.servers.lines().filter_map(|line| line.split(' ').next());
         addresses.map(|address| format!("{address}\n")).collect()
@@ -341,14 +342,15 @@ struct Given {
     settings: BTreeMap<String, String>,
     #[serde(default)]
     locked: bool,
-    /// Whether the lock includes [`LOCKED_ENCRYPTION`]. That of an older release does not, and its nodes cannot encrypt, so
-    /// this changes only when all hosts start at once.
+    /// Whether `--locked` includes [`LOCKED_ENCRYPTION`]. It does not if saved by an older release, whose nodes cannot
+    /// encrypt, so this is then turned on only when all hosts start at once.
     #[serde(default)]
     encrypted: bool,
 }
 
 impl Given {
-    /// The options given now. If there are none on a restart, or on a start of some hosts only, those given last.
+    /// Reads the options. A restart, or a start with `--only`, keeps a saved `--locked`, and reuses the saved settings
+    /// if none are given.
     fn of(matches: &ArgMatches, action: Action) -> Result<Self> {
         let locked = matches.get_flag("locked");
         let mut given = Self { locked, encrypted: locked, ..Self::default() };
@@ -376,14 +378,14 @@ impl Given {
                 given.settings.retain(|name, _| !(given.locked && is_replaced(name)));
                 given.settings.retain(|name, _| !(given.encrypted && name == LOCKED_ENCRYPTION.0));
             }
-            // Changing another setting must not open the cluster.
+            // Changing another setting must not undo `--locked`.
             given.locked |= saved.locked;
             given.encrypted |= saved.encrypted;
         }
         Ok(given)
     }
 
-    /// Keeps it for the next time.
+    /// Saves the options for later starts.
     fn keep(&self, dir: &Path) -> Result<()> {
         keeper::write_private(&dir.join(GIVEN_FILE), &serde_json::to_vec(self)?)
     }
@@ -461,7 +463,7 @@ fn row(host: &Host, status: &Status) -> [String; 10] {
     ]
 }
 
-/// Seconds as people say them.
+/// Formats a duration in a suitable unit.
 fn duration(seconds: f64) -> String {
     match seconds {
         s if s < 100.0 => format!("{s:.0} s"),

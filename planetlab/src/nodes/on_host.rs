@@ -1,7 +1,7 @@
-//! `violet-testbed on-host`: what this program does when it was deployed to a host and is called there by itself.
+//! `violet-testbed on-host`: the internal subcommands that the testbed runs on a host over SSH.
 //!
-//! `keep` is the keeper ([`super::keeper`]), and the other subcommands read and print JSON. One process
-//! is told from a later one of the same number by its start time, and nothing is ever ended by name.
+//! `keep` is the node's supervisor ([`super::keeper`]); the others read and print JSON. Processes are identified by PID
+//! and start time, and never killed by name.
 
 use super::keeper::{Paths, PidFile, Process, keep, now, write_private};
 use crate::memory;
@@ -21,15 +21,15 @@ use violet_client::{Client, Format, Operation};
 
 /// How long a node may take to say that it is ready.
 const READY_TIME_MAX: Duration = Duration::from_secs(15);
-/// How long a node may take to leave when it is asked to, before it is killed.
+/// The grace period between SIGTERM and SIGKILL when a node is stopped.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a killed process may take to go.
+/// How long to wait for an exit after SIGKILL.
 const KILL_TIME_MAX: Duration = Duration::from_secs(5);
-/// How often files and processes are looked at.
+/// The polling interval while waiting for a node to become ready or to exit.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// How much of a log's end is read for the last error.
 const LOG_TAIL_BYTES: u64 = 64 * 1024;
-/// Most bytes of a request on standard input.
+/// The size limit of a request on stdin.
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 
 /// What a node is started with.
@@ -49,40 +49,40 @@ pub struct StartRequest {
     pub owner: String,
 }
 
-/// What a start came to.
+/// The result of starting a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Started {
-    /// The node's process.
+    /// The node's PID.
     pub pid: i32,
-    /// What it said when it was ready.
+    /// The node's "ready on" log line.
     pub line: String,
-    /// What should be known about its port.
+    /// A warning about the node's port, if there is one.
     #[serde(default)]
     pub notice: Option<String>,
 }
 
-/// How a node is.
+/// The status of a host's node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Status {
     /// `running`, `died` (no `stop` ended it) or `stopped`.
     pub state: String,
-    /// Its process.
+    /// The node's PID, if it is running.
     pub pid: Option<i32>,
     /// The user who started it.
     pub owner: Option<String>,
-    /// Its release.
+    /// The hash of the release from which the node was started.
     pub release: Option<String>,
     /// What `violet --version` says.
     pub version: Option<String>,
     /// Seconds since it was started.
     pub uptime_seconds: Option<f64>,
-    /// Memory that it holds.
+    /// The resident set size.
     pub memory_mib: Option<f64>,
     /// Members that it counts as alive, itself too; none when it does not answer.
     pub members_alive: Option<usize>,
     /// Members that it knows.
     pub members: Option<usize>,
-    /// Requests that clients had it do.
+    /// The sum of the node's GET, PUT and REMOVE counters.
     pub requests: Option<u64>,
     /// Whether it has all that it should hold: not catching up, no hints, nothing to repair.
     pub is_settled: Option<bool>,
@@ -90,11 +90,11 @@ pub struct Status {
     pub last_error: Option<String>,
 }
 
-/// What is known of a node that ended in order, or with its keeper, though no `stop` ended it.
+/// The `last_error` of a node that exited cleanly, or was killed with its supervisor, without a `stop`.
 const TOLD_TO_END: &str = "terminated, but not by 'stop'; check the host's logind.conf for KillUserProcesses=yes, which kills \
  nodes at logout";
 
-/// Describes the sub-command, which people have no use for.
+/// Defines the hidden `on-host` subcommand.
 #[must_use]
 pub fn command() -> Command {
     let dir = || Arg::new("dir").required(true).value_parser(value_parser!(PathBuf));
@@ -120,7 +120,7 @@ pub fn command() -> Command {
 /// Runs the sub-command. What goes wrong is one line on stderr and status 1.
 ///
 /// # Errors
-/// None; the host did it or says why not.
+/// Never: failures are printed and give exit status 1.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let (name, matches) = matches.subcommand().expect("clap demands a sub-command");
     let dir = matches.get_one::<PathBuf>("dir").expect("the argument is required");
@@ -150,7 +150,7 @@ fn print(value: &impl Serialize) -> Result<()> {
     Ok(())
 }
 
-/// Starts the node. A restart first ends the one that runs, but only when everything that the new one needs is there.
+/// Starts the node. A restart stops the old node only after the request has been parsed and the new files are written.
 fn start(dir: &Path, is_restart: bool) -> Result<Started> {
     let mut text = Vec::new();
     std::io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut text)?;
@@ -228,7 +228,7 @@ fn await_ready(paths: &Paths, log_bytes: u64, keeper: &mut std::process::Child) 
     }
 }
 
-/// The text of a file from a place on.
+/// Reads a file from the byte offset `from` to its end.
 fn read_from(path: &Path, from: u64) -> Result<String> {
     let mut bytes = Vec::new();
     let mut file = std::fs::File::open(path).with_context(|| path.display().to_string())?;
@@ -244,12 +244,12 @@ pub struct LogLine<'a> {
     pub time: f64,
     /// `out`, `err` or `end`.
     pub source: &'a str,
-    /// What.
+    /// The message.
     pub text: &'a str,
 }
 
 impl<'a> LogLine<'a> {
-    /// Reads a line; none when it is no whole one.
+    /// Parses a log line. Returns `None` if it is malformed.
     pub fn read(line: &'a str) -> Option<Self> {
         let (time, rest) = line.split_once(' ')?;
         let (source, text) = rest.split_once(' ')?;
@@ -258,7 +258,7 @@ impl<'a> LogLine<'a> {
     }
 }
 
-/// Ends the node; says whether there was one.
+/// Stops the node and its supervisor. Returns whether either was running.
 fn stop(dir: &Path) -> Result<bool> {
     let paths = Paths::of(dir);
     let Some(file) = PidFile::read(&paths)? else { return Ok(false) };
@@ -267,7 +267,7 @@ fn stop(dir: &Path) -> Result<bool> {
         if file.alive().is_empty() {
             break;
         }
-        // One of the group's members was just seen alive, so the group is still that of this node.
+        // A process of the group was just seen alive, so the group id has not been reused.
         let _ = killpg(Pid::from_raw(file.keeper.pid), signal);
         await_end(&file, patience);
     }
@@ -317,12 +317,12 @@ fn status(dir: &Path) -> Result<Status> {
     Ok(status)
 }
 
-/// The last line since that time that was on stderr or told an end.
+/// The last stderr line or abnormal exit in the log's tail, at or after the Unix time `since`.
 fn last_error(paths: &Paths, since: f64) -> Option<String> {
     let length = std::fs::metadata(paths.log()).ok()?.len();
     let tail = read_from(&paths.log(), length.saturating_sub(LOG_TAIL_BYTES)).ok()?;
     let line = tail.lines().filter_map(LogLine::read).rfind(|line| {
-        // That a node ended because it was asked to is no error.
+        // A clean exit is not an error.
         since <= line.time && (line.source == "err" || line.source == "end" && line.text != "status 0")
     })?;
     Some(if line.source == "end" { format!("ended: {}", line.text) } else { line.text.to_owned() })

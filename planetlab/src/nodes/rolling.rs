@@ -12,9 +12,9 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How often a node that comes back is asked.
+/// The interval between status polls of a restarted node.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often it has to be settled in a row.
+/// The number of consecutive polls in which a node must report that it is settled.
 const TIMES_IN_A_ROW: usize = 3;
 
 /// Restarts all nodes of the plan, one after the other. Saves its settings in `dir` once a node runs with them.
@@ -32,7 +32,7 @@ pub fn restart(
         );
         return Ok(ExitCode::from(1));
     }
-    // As many as the nodes themselves count, which may be more than this run works on.
+    // Use the nodes' own member count, which includes hosts that `--only` excludes.
     let counted = before.iter().filter_map(|(_, result)| result.as_ref().ok()?.members_alive);
     let members = counted.max().unwrap_or(0);
     for host in &plan.inventory.hosts {

@@ -12,9 +12,9 @@ use super::{GIVEN_FILE, Given, Plan, member, stop_node};
 use crate::inventory::{Host, Inventory, at_once, local_dir};
 use crate::remote::{Fleet, HostError, SHORT_DEADLINE, quoted, tell_failures};
 
-/// Below the node's directory.
+/// The temporary cluster's data directory, relative to the node's directory.
 const DATA: &str = "sweep-data";
-/// As the default of a rolling restart.
+/// The timeout for a new node to settle, equal to the default of `restart --settle-seconds`.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Starts an empty cluster on all hosts of `inventory`, runs `body` once it has settled, and removes it. Returns whether

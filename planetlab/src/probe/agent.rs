@@ -1,10 +1,9 @@
-//! The agent: measures the ways to and from all others over one UDP socket, within a hard time limit.
+//! The probe agent: measures the paths to and from all peers over one UDP socket, within a hard time limit.
 //!
-//! All agents of a probe start when ssh gets to them, which may be seconds apart. So each one first says hello until it
-//! has heard all others or its time for that is over, then asks every other at even distances for the time of
-//! measuring, then goes on answering until the others are done as well. A host that stays silent costs the others their
-//! time of gathering, no more. Round trips come from this machine's own clock, the difference of clocks from the four
-//! times of an exchange.
+//! SSH may start the agents seconds apart, so each runs in three phases. It sends hellos until it has heard all peers
+//! or the gathering time is over. It then pings the peers at regular intervals, and finally keeps replying until they
+//! are done too. A silent host delays the others only by the gathering time. RTTs use the local clock, and clock
+//! offsets the four timestamps of an exchange, as in NTP.
 //!
 //! Deliberately not here: threads, a socket per size, sending as fast as the path takes. One loop sends what is due and
 //! waits for packets until the next is due.
@@ -23,15 +22,15 @@ use super::packet::{Kind, LARGE_BYTES, Packet, SMALL_BYTES, State};
 use super::record::{AgentPlan, AgentReport};
 use super::tally::{Asked, PeerTally};
 
-/// How often an agent that gathers or is done says so to the others.
+/// The interval between hellos, before and after the measurement.
 const HELLO_EVERY: Duration = Duration::from_millis(200);
-/// How long answers are waited for after the last ask.
+/// How long to wait for replies after the last ping.
 const ANSWERS_WAIT: Duration = Duration::from_secs(2);
-/// Longest wait for a packet, so that the clock is looked at.
+/// The maximum receive timeout, so that deadlines are checked regularly.
 const WAIT_MAX: Duration = Duration::from_millis(50);
-/// Asked for; what is granted stands in the report. A large packet from each of a hundred others at once fits.
+/// The requested receive buffer, which holds a large packet from each of a hundred peers. The granted size is reported.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
-/// Kinds of errors in sending that are told apart.
+/// The maximum number of distinct send errors that are counted.
 const SEND_ERRORS_MAX: usize = 8;
 
 /// Limits of a plan, so that a wrong one neither floods nor runs for ever.
@@ -51,16 +50,16 @@ impl fmt::Display for AgentError {
 
 impl std::error::Error for AgentError {}
 
-/// When an agent of this plan has ended, at the latest, counted from its start.
+/// The maximum run time of an agent with this plan.
 pub fn time_limit(plan: &AgentPlan) -> Duration {
-    // Others may have started as late as this one's gathering allows, and then take as long as this one.
+    // A peer may start at the end of this agent's gathering phase, and then run all its own phases.
     Duration::from_secs_f64(2.0 * plan.gather_seconds + plan.seconds) + 2 * ANSWERS_WAIT
 }
 
 /// Measures as planned.
 ///
 /// # Errors
-/// A plan that cannot be, or a socket that cannot be had.
+/// The plan is invalid, or the UDP socket fails.
 pub fn measure(plan: &AgentPlan) -> Result<AgentReport, AgentError> {
     check(plan)?;
     let facts = facts::gather(Path::new("."));
@@ -78,7 +77,7 @@ pub fn measure(plan: &AgentPlan) -> Result<AgentReport, AgentError> {
 /// Whether a plan is within limits.
 ///
 /// # Errors
-/// What is not, and the limit.
+/// A value is out of range. The message gives its limit.
 pub fn check(plan: &AgentPlan) -> Result<(), AgentError> {
     let in_range = |name: &str, value: f64, max: f64| match 0.0 <= value && value <= max {
         true => Ok(()),
@@ -94,7 +93,7 @@ pub fn check(plan: &AgentPlan) -> Result<(), AgentError> {
     }
 }
 
-/// The socket, and the receive buffer that it got.
+/// Binds the socket, and returns it with the granted receive buffer size.
 fn open(listen: SocketAddr) -> Result<(UdpSocket, usize), AgentError> {
     let opened = || -> io::Result<(UdpSocket, usize)> {
         let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
@@ -117,7 +116,7 @@ fn open(listen: SocketAddr) -> Result<(UdpSocket, usize), AgentError> {
     })
 }
 
-/// A size of packets and its timetable: asks to all peers, one after the other, at even distances.
+/// The schedule for pings of one size: round-robin over the peers, at a constant interval.
 struct Round {
     bytes: usize,
     every: Option<Duration>,
@@ -131,7 +130,7 @@ impl Round {
         Self { bytes, every, asked: 0 }
     }
 
-    /// When the next ask is due, from the start of measuring.
+    /// When the next ping is due, relative to the start of the measurement; `None` if the rate is zero.
     fn due(&self) -> Option<Duration> {
         self.every.map(|every| every * self.asked)
     }
@@ -141,12 +140,13 @@ struct Agent<'plan> {
     plan: &'plan AgentPlan,
     socket: UdpSocket,
     tallies: Vec<PeerTally>,
-    /// What each peer last said of itself.
+    /// The furthest phase that each peer has reported.
     states: Vec<Option<State>>,
     send_errors: BTreeMap<String, u64>,
     state: State,
     buffer: Vec<u8>,
-    /// Clock of 1970 and own clock at one moment: the wall clock may be set while we measure.
+    /// The Unix time in nanoseconds and the monotonic time at the start. Timestamps derive from both, so wall clock
+    /// steps do not affect them.
     wall: (u64, Instant),
 }
 
@@ -176,18 +176,18 @@ impl<'plan> Agent<'plan> {
         self.answer_until(Instant::now() + ANSWERS_WAIT)?;
         self.state = State::Done;
         self.greet_until(end, |agent| {
-            // One that was never heard is not waited for: its time of gathering is over.
+            // Peers that were never heard are not waited for, because the gathering time is over.
             agent.states.iter().flatten().all(|state| *state == State::Done)
         })?;
-        // The last word of an agent that leaves must arrive, or the others wait for their limit.
+        // Repeat the final hello: if it is lost, the peers wait until their time limit.
         (0..3).for_each(|_| self.greet());
         Ok(())
     }
 
-    /// Says hello and answers until the time is over or the agent is content.
+    /// Sends hellos and handles packets until `end`, or until `is_content` returns true.
     fn greet_until(&mut self, end: Instant, is_content: impl Fn(&Self) -> bool) -> io::Result<()> {
         let mut next = Instant::now();
-        // Those that start after us hear at least one hello of ours, and answer it by their own.
+        // Hellos are repeated so that peers that start later get one, and reply with their own.
         while !is_content(self) && Instant::now() < end {
             if next <= Instant::now() {
                 self.greet();
@@ -212,7 +212,7 @@ impl<'plan> Agent<'plan> {
         Ok(())
     }
 
-    /// Sends what is due until the time of measuring is over.
+    /// Sends the scheduled pings and handles packets until the measurement ends.
     fn ask_all(&mut self) -> io::Result<()> {
         let peers = self.plan.peers.len();
         if peers == 0 {
@@ -252,7 +252,7 @@ impl<'plan> Agent<'plan> {
         if bytes <= SMALL_BYTES { &mut tally.small } else { &mut tally.large }
     }
 
-    /// Sends a packet of our own to a peer; whether it left.
+    /// Sends a hello or ping to a peer. Returns whether the send succeeded.
     fn send(&mut self, index: usize, kind: Kind, sequence: u32, bytes: usize) -> bool {
         let packet = Packet {
             run: self.plan.run,
@@ -271,7 +271,7 @@ impl<'plan> Agent<'plan> {
 
     fn send_bytes(&mut self, bytes: &[u8], to: SocketAddr) -> bool {
         let Err(error) = self.socket.send_to(bytes, to) else { return true };
-        // A refusal is an answer of the network to an earlier packet, not about this one.
+        // ECONNREFUSED reports an ICMP error for an earlier packet, so retry this one.
         if error.kind() == ErrorKind::ConnectionRefused {
             return self.socket.send_to(bytes, to).is_ok();
         }
@@ -282,10 +282,10 @@ impl<'plan> Agent<'plan> {
         false
     }
 
-    /// Handles what comes until then, at most one packet after it.
+    /// Receives and handles at most one packet. Waits until `until`, but no longer than [`WAIT_MAX`].
     fn receive(&mut self, until: Instant) -> io::Result<()> {
         let wait = until.saturating_duration_since(Instant::now()).min(WAIT_MAX);
-        // Zero would mean "for ever".
+        // A read timeout of zero is not allowed.
         self.socket.set_read_timeout(Some(wait.max(Duration::from_micros(1))))?;
         let mut buffer = std::mem::take(&mut self.buffer);
         let received = self.socket.recv_from(&mut buffer);
@@ -313,7 +313,7 @@ impl<'plan> Agent<'plan> {
         self.tallies[index].on_heard(from, self.plan.peers[index].address);
         self.states[index] = self.states[index].max(Some(packet.state));
         match packet.kind {
-            // An agent that we meet late must not wait for our next hello: there may be none.
+            // Reply to a new peer at once, because no periodic hellos are sent during the measurement.
             Kind::Hello if !was_heard => {
                 self.send(index, Kind::Hello, 0, SMALL_BYTES);
             }
@@ -326,7 +326,7 @@ impl<'plan> Agent<'plan> {
         }
     }
 
-    /// Answers to where the packet came from, with its own length.
+    /// Replies to a ping's source address with a packet of the same size.
     fn answer(&mut self, packet: &Packet, bytes: &mut [u8], from: SocketAddr, came: u64) {
         let answer = Packet {
             from: self.plan.me,
@@ -341,7 +341,7 @@ impl<'plan> Agent<'plan> {
     }
 
     fn on_answer(&mut self, index: usize, packet: &Packet, bytes: usize, back: u64) {
-        // Both times are ours and come from a clock that only goes forward.
+        // Both timestamps come from this agent's monotonic clock.
         let round_trip = Duration::from_nanos(back.saturating_sub(packet.asked));
         let is_first = self.asked(index, bytes).on_answer(packet.sequence, round_trip);
         if is_first && bytes <= SMALL_BYTES {
@@ -349,7 +349,7 @@ impl<'plan> Agent<'plan> {
         }
     }
 
-    /// Nanoseconds from 1970, even if the wall clock is set meanwhile.
+    /// The Unix time in nanoseconds, unaffected by wall clock steps since the agent started.
     fn now(&self) -> u64 {
         let (wall, at) = self.wall;
         wall.saturating_add(u64::try_from(at.elapsed().as_nanos()).unwrap_or(u64::MAX))

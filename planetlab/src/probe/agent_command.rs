@@ -1,4 +1,4 @@
-//! `probe-agent`: one plan in, one report out, then the end, whatever happens.
+//! `probe-agent`: reads a plan from stdin and prints a report. A watchdog guarantees that it exits.
 
 use anyhow::{Context, Result, anyhow};
 use std::io::{self, Read, Write};
@@ -10,26 +10,26 @@ use std::time::Duration;
 use super::agent;
 use super::record::AgentPlan;
 
-/// How long the plan may take to come.
+/// The timeout for reading the plan from stdin.
 const PLAN_WAIT: Duration = Duration::from_secs(30);
-/// Bytes of a plan at most: a thousand peers take about 60 KB.
+/// The size limit of a plan. A thousand peers take about 60 KB.
 const PLAN_BYTES_MAX: u64 = 1 << 20;
-/// What the agent may take beyond its own limit before it is ended: its loop is stuck then.
+/// How far the agent may overrun its time limit before the watchdog considers it stuck and exits.
 const SLACK: Duration = Duration::from_secs(5);
-/// Exit status of an agent that was ended by its own limit.
+/// The exit status when the watchdog fires.
 const STUCK: i32 = 3;
 
-/// Describes `probe-agent`.
+/// Defines the `probe-agent` subcommand.
 pub fn command() -> clap::Command {
     clap::Command::new("probe-agent")
         .about("Agent that `probe` runs on each host: reads a JSON plan and prints JSON results")
         .hide(true)
 }
 
-/// Does `probe-agent`.
+/// Runs `probe-agent`.
 ///
 /// # Errors
-/// A plan that is none, or a port that cannot be had.
+/// The plan is invalid, or the UDP socket fails.
 pub fn run(_matches: &clap::ArgMatches) -> Result<ExitCode> {
     let plan = read_plan()?;
     let limit = agent::time_limit(&plan);
@@ -48,7 +48,7 @@ pub fn run(_matches: &clap::ArgMatches) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The plan from standard input. A connection that stays open without sending it ends the agent as well.
+/// Reads and validates the plan. Times out if the SSH connection stays open without delivering it.
 fn read_plan() -> Result<AgentPlan> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {

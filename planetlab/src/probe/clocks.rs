@@ -1,8 +1,8 @@
-//! How far each host's clock is off, from the exchanges between pairs.
+//! Estimates each host's clock offset from the pairwise ping timestamps.
 //!
-//! An exchange tells the difference of two clocks to within half its round trip. From one host the differences add up
-//! along the chain of exchanges whose round trips sum to the least (Dijkstra's shortest paths). The result is then
-//! expressed against the median clock, so that one wrong clock is the odd one out rather than all others.
+//! An exchange gives the offset between two clocks to within half its RTT. Offsets from a reference host are summed
+//! along the path with the least total RTT (Dijkstra). They are then expressed relative to the median clock, so that
+//! one wrong clock does not make all the others look wrong.
 
 use super::record::Probe;
 
@@ -11,16 +11,16 @@ use super::record::Probe;
 pub struct Clock {
     /// How far it is ahead.
     pub ahead_ms: f64,
-    /// Half the round trips that the figure rests on.
+    /// The error bound: half the total RTT of the path from the reference host.
     pub error_ms: f64,
 }
 
-/// The clocks of all hosts that can be compared with most of the others, in the order of the probe.
+/// Each host's clock offset, in the probe's order; `None` for hosts outside the largest connected group.
 pub fn clocks(probe: &Probe) -> Vec<Option<Clock>> {
     let trees = (0..probe.hosts.len()).map(|from| from_one(probe, from));
     let reached = |tree: &[Option<Clock>]| tree.iter().flatten().count();
     let error = |tree: &[Option<Clock>]| tree.iter().flatten().map(|clock| clock.error_ms).sum::<f64>();
-    // The host that sees most, at the least error, is where the others are compared.
+    // The reference is the host that reaches the most others, and among those has the least total error.
     let best = trees.min_by(|a, b| reached(b).cmp(&reached(a)).then(error(a).total_cmp(&error(b))));
     let Some(mut clocks) = best.filter(|tree| 2 <= reached(tree)) else {
         return vec![None; probe.hosts.len()];
@@ -32,7 +32,7 @@ pub fn clocks(probe: &Probe) -> Vec<Option<Clock>> {
     clocks
 }
 
-/// All clocks against one host's.
+/// The clock offsets of all hosts relative to the host `start`.
 fn from_one(probe: &Probe, start: usize) -> Vec<Option<Clock>> {
     let mut known: Vec<Option<Clock>> = vec![None; probe.hosts.len()];
     let mut open: Vec<Option<Clock>> = known.clone();
@@ -57,7 +57,7 @@ fn nearest(open: &[Option<Clock>]) -> Option<(usize, Clock)> {
     found.min_by(|(_, a), (_, b)| a.error_ms.total_cmp(&b.error_ms))
 }
 
-/// The clock of `to` minus that of `at`, by the better account of the two, and how far it may be off.
+/// The clock of `to` minus that of `at`, and its error bound, in milliseconds. Uses the direction with the lower RTT.
 fn difference(probe: &Probe, at: usize, to: usize) -> Option<(f64, f64)> {
     let account = |one: usize, other: usize, sign: f64| {
         let link = probe.link(one, other)?;

@@ -1,4 +1,4 @@
-//! `probe`: agents on all hosts at once, their reports in one file, a table.
+//! `probe`: runs agents on all hosts concurrently, saves their reports in one file, and prints a table.
 
 use std::fs::File;
 use std::io::Read;
@@ -17,12 +17,12 @@ use crate::remote::{Fleet, HostError, quoted};
 use crate::setup::{Setup, Subject};
 use crate::when;
 
-/// What starting a process by ssh may take beyond the agent's own limit.
+/// The time for SSH to start an agent, which is added to the agent's own time limit.
 const START_MAX: Duration = Duration::from_secs(20);
-/// Hosts of a probe at most: the mesh grows with the square.
+/// The maximum number of hosts in a probe, because the number of pairs grows quadratically.
 const HOSTS_MAX: usize = 200;
 
-/// Describes `probe`.
+/// Defines the `probe` subcommand.
 pub fn command() -> clap::Command {
     clap::Command::new("probe")
         .about("Measure RTT, loss, jitter and clock offset between all hosts, and record host resources")
@@ -61,11 +61,11 @@ pub fn command() -> clap::Command {
 
 /// Where `deploy` puts this program.
 const AGENT_DEFAULT: &str = "current/violet-testbed";
-/// Packets a second to each other host, small and large: 15 hosts send 280 and 70 a second each.
+/// The ping rates per peer. With 15 hosts, each sends 280 small and 70 large pings per second.
 const SMALL_PER_SECOND: f64 = 20.0;
 const LARGE_PER_SECOND: f64 = 5.0;
 
-/// Does `probe`.
+/// Runs `probe`.
 ///
 /// # Errors
 /// A wrong inventory or a file that cannot be written.
@@ -114,7 +114,7 @@ fn pace(matches: &ArgMatches) -> Result<Pace> {
     })
 }
 
-/// The hosts whose addresses are known, what they are asked, and what is wrong with the others.
+/// Returns the hosts whose addresses resolve, their probe targets, and the errors of the other hosts.
 fn targets(inventory: &Inventory, port: Option<u16>) -> (Vec<&Host>, Vec<Target>, Vec<anyhow::Error>) {
     let (mut hosts, mut targets, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for host in &inventory.hosts {
@@ -137,7 +137,7 @@ fn target(host: &Host, port: Option<u16>) -> Result<Target> {
     }
     Ok(Target {
         name: host.name.clone(),
-        // A host that names no site is one of its own.
+        // A host without a site counts as its own site.
         site: host.site.clone().unwrap_or_else(|| host.name.clone()),
         region: host.region.clone().unwrap_or_default(),
         listen,
@@ -145,7 +145,7 @@ fn target(host: &Host, port: Option<u16>) -> Result<Target> {
     })
 }
 
-/// A number that cannot be guessed: agents know each other by it.
+/// Generates the unguessable probe id by which agents recognize each other's packets.
 fn draw() -> Result<u64> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")
@@ -154,8 +154,7 @@ fn draw() -> Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// Runs the agents. All at once whatever `--at-once` says: an agent that starts after the others have gone sees none of
-/// them.
+/// Runs all agents concurrently. This ignores `--at-once`, because agents can measure only peers that are running.
 fn ask_all(
     fleet: &Fleet,
     hosts: &[&Host],
@@ -184,7 +183,7 @@ fn ask_all(
     Ok(sentences.collect())
 }
 
-/// A relative path as the shell runs it.
+/// Prefixes a relative path with `./`, so that the shell does not search `PATH`.
 fn below(program: &str) -> String {
     if program.starts_with('/') { program.to_owned() } else { format!("./{program}") }
 }

@@ -6,7 +6,7 @@ use std::thread;
 
 use super::record::Facts;
 
-/// The facts of this machine; the disk is that of the directory.
+/// Collects this machine's resources. Free disk space is that of the file system of `directory`.
 pub fn gather(directory: &Path) -> Facts {
     let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let name = rustix::system::uname();

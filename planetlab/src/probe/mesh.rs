@@ -1,4 +1,4 @@
-//! From hosts to plans for their agents, and from the agents' reports to one probe.
+//! Builds the agents' plans, and merges their reports into one probe.
 
 use std::net::SocketAddr;
 
@@ -10,9 +10,9 @@ use super::record::{AgentPlan, AgentReport, Host, LAYOUT, Peer, Probe};
 pub struct Target {
     /// Its name in the inventory.
     pub name: String,
-    /// Where it stands.
+    /// The host's site (failure domain), or its name if it has none.
     pub site: String,
-    /// Part of the world.
+    /// The host's region; empty if it has none.
     pub region: String,
     /// Where its agent listens.
     pub listen: SocketAddr,
@@ -20,7 +20,7 @@ pub struct Target {
     pub address: SocketAddr,
 }
 
-/// How agents measure.
+/// The durations and ping rates of a probe.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Pace {
     /// Seconds to wait for agents that start later.
@@ -29,7 +29,7 @@ pub struct Pace {
     pub seconds: f64,
     /// Small packets a second to each other host.
     pub small_per_second: f64,
-    /// Large ones.
+    /// Large packets per second to each peer.
     pub large_per_second: f64,
 }
 
@@ -54,7 +54,7 @@ pub fn plans(targets: &[Target], pace: Pace, run: u64) -> Vec<AgentPlan> {
     targets.iter().enumerate().map(one).collect()
 }
 
-/// The probe that these reports make, with each host's clock.
+/// Merges the agents' reports into a probe, and estimates each host's clock offset.
 pub fn join(
     targets: &[Target],
     reports: Vec<Result<AgentReport, String>>,

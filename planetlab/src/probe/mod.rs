@@ -1,4 +1,4 @@
-//! `probe` and `probe-agent`: what the hosts and the ways between them are like.
+//! `probe` and `probe-agent`: measure the hosts' resources and the network paths between them.
 //!
 //! `violet-testbed probe-agent` runs on every host at once: it reads an [`record::AgentPlan`] as JSON, measures
 //! ([`agent`]) and prints a [`record::AgentReport`]. `violet-testbed probe` starts the agents over ssh, joins the

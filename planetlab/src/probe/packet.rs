@@ -7,12 +7,12 @@
 //! 32  8  clock of the answerer when the ask came           40  8  when the answer left
 //! ```
 //!
-//! Numbers are little-endian. An answer is as long as what it answers and repeats the sequence number, so nothing can
-//! be made longer by an agent.
+//! Numbers are little-endian. A reply repeats the ping's sequence number. It also has the ping's size, so an agent
+//! cannot amplify traffic.
 
 /// Bytes of a small packet.
 pub const SMALL_BYTES: usize = 64;
-/// Bytes of a large one: the longest value that Violet stores.
+/// The size of a large packet: the largest value of the course protocol.
 pub const LARGE_BYTES: usize = 10_000;
 
 const MAGIC: [u8; 4] = *b"VPRB";
@@ -22,48 +22,48 @@ const _: () = assert!(HEADER_BYTES <= SMALL_BYTES);
 /// What a packet is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// "I am here"; not answered.
+    /// Announces the sender and its phase.
     Hello,
-    /// To be answered.
+    /// A ping.
     Ask,
-    /// The answer to one.
+    /// The reply to a ping.
     Answer,
 }
 
-/// How far the sender is.
+/// The phase that an agent is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// Waits for the others.
+    /// Waiting for peers to start.
     Gathering,
-    /// Measures.
+    /// Sending pings.
     Measuring,
-    /// Only answers.
+    /// Finished measuring, but still replying.
     Done,
 }
 
-/// A packet without its zeros.
+/// A packet's header, without the padding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Packet {
-    /// Of the probe.
+    /// The probe's random id.
     pub run: u64,
     /// Index of the sender.
     pub from: u16,
-    /// What it is for.
+    /// The message type.
     pub kind: Kind,
-    /// Of the sender.
+    /// The sender's phase.
     pub state: State,
-    /// Counts the asks of one size to one peer.
+    /// The ping's number, counted per peer and packet size.
     pub sequence: u32,
-    /// Clock of the asker when it asked, in nanoseconds from 1970.
+    /// When the ping was sent, in Unix nanoseconds by its sender's clock.
     pub asked: u64,
-    /// Clock of the answerer when the ask came.
+    /// When the ping arrived, by the replier's clock.
     pub came: u64,
-    /// Clock of the answerer when the answer left.
+    /// When the reply was sent, by the replier's clock.
     pub left: u64,
 }
 
 impl Packet {
-    /// Writes the packet at the start of a buffer whose length is the packet's.
+    /// Writes the header at the start of `buffer`, and leaves the padding unchanged.
     pub fn write(&self, buffer: &mut [u8]) {
         buffer[..4].copy_from_slice(&MAGIC);
         buffer[4..8].fill(0);
@@ -85,7 +85,7 @@ impl Packet {
         buffer[40..48].copy_from_slice(&self.left.to_le_bytes());
     }
 
-    /// Reads a packet; nothing if it is none of ours.
+    /// Parses a header. Returns `None` if the bytes are not a probe packet.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         if bytes.len() < HEADER_BYTES || bytes[..4] != MAGIC {
             return None;

@@ -1,9 +1,7 @@
-//! What a probe asks for and what it brings back: the plan that an agent reads, the report that it prints, and the
-//! file that keeps the reports of all hosts of one probe.
+//! The probe's data formats: an agent's plan, its report, and the saved file with the reports of all hosts.
 //!
-//! The file names hosts; between agents a host is its index in the plan. A host that could not be asked is in the file
-//! too, with the reason, so that later choices can hold it against the host. Times are seconds or milliseconds, as the
-//! name says; chances and shares are 0 to 1.
+//! The file identifies hosts by name, and agents by index. A host that failed is saved too, with the reason, so that
+//! `select` can take its availability into account. Times have the unit in their name; shares range from 0 to 1.
 //!
 //! Deliberately not here: measuring and judging.
 
@@ -12,13 +10,13 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// Of the layout of a probe's file; a reader refuses others.
+/// The format version of a probe file. Other versions are rejected.
 pub const LAYOUT: u32 = 1;
 
 /// What one agent is to do; JSON on its input.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AgentPlan {
-    /// Drawn for each probe. Packets with another number are not answered, so an agent is no reflector.
+    /// The probe's random id. Packets with another id are ignored, so an agent cannot be used as a reflector.
     pub run: u64,
     /// Its own index in the mesh.
     pub me: u16,
@@ -30,9 +28,9 @@ pub struct AgentPlan {
     pub seconds: f64,
     /// Small packets a second to each of the others.
     pub small_per_second: f64,
-    /// Large ones.
+    /// Large packets per second to each peer.
     pub large_per_second: f64,
-    /// The others.
+    /// All other agents.
     pub peers: Vec<Peer>,
 }
 
@@ -48,17 +46,17 @@ pub struct Peer {
 /// What one agent saw; JSON on its output.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AgentReport {
-    /// Of the machine.
+    /// The host's resources.
     pub facts: Facts,
     /// Receive buffer that the kernel granted, in bytes.
     pub receive_buffer_bytes: usize,
-    /// Why packets could not leave, with the number of times, if any could not.
+    /// Each send error, with its destination, and how often it occurred.
     pub send_errors: BTreeMap<String, u64>,
-    /// To and from each of the others.
+    /// The measurements for each peer.
     pub links: Vec<Link>,
 }
 
-/// The machine as an agent finds it. What cannot be found out is `None`.
+/// A host's resources and kernel. Unavailable values are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Facts {
     /// Processors that the agent may use.
@@ -77,46 +75,46 @@ pub struct Facts {
     pub rmem_max_bytes: Option<u64>,
 }
 
-/// One agent's account of its packets to one other, and of the other's packets to it.
+/// One agent's measurements of the path to and from one peer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Link {
-    /// Index of the other.
+    /// The peer's index.
     pub peer: u16,
-    /// Whether anything of it came here: the way from it to here is open.
+    /// Whether any packet from the peer arrived.
     pub is_heard: bool,
-    /// An address it was seen to send from, if that is not the one in the plan (address translation).
+    /// The peer's observed source address, if it differs from the plan's, as behind NAT.
     pub seen_as: Option<SocketAddr>,
     /// 64-byte packets.
     pub small: Exchange,
     /// 10,000-byte packets, which are seven fragments at an MTU of 1,500.
     pub large: Exchange,
-    /// The other's clock minus this one's, in milliseconds, from the exchange with the shortest round trip.
+    /// The peer's clock minus the agent's, from the exchange with the lowest RTT.
     pub clock_ahead_ms: Option<f64>,
 }
 
 /// Packets of one size between two agents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Exchange {
-    /// Sent to the other.
+    /// Pings sent to the peer.
     pub sent: u64,
-    /// Of those, answered.
+    /// Pings that got a reply.
     pub answered: u64,
-    /// Answers beyond the first to one packet.
+    /// Duplicate replies.
     pub duplicates: u64,
-    /// The other's own packets that came here; its account says how many it sent.
+    /// Pings received from the peer. Its own report says how many it sent.
     pub received: u64,
-    /// Round trips, if any was answered.
+    /// The RTT statistics, if any ping got a reply.
     pub round_trip: Option<RoundTrip>,
 }
 
-/// Round trips in milliseconds.
+/// RTT statistics, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RoundTrip {
     /// Shortest.
     pub min_ms: f64,
     /// Median.
     pub p50_ms: f64,
-    /// 95 of 100.
+    /// The 95th percentile.
     pub p95_ms: f64,
     /// Longest.
     pub max_ms: f64,
@@ -127,7 +125,7 @@ pub struct RoundTrip {
 /// A whole probe as it is kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Probe {
-    /// [`LAYOUT`].
+    /// The file's format version, [`LAYOUT`].
     pub layout: u32,
     /// Start, in seconds from 1970.
     pub started_unix_seconds: u64,
@@ -142,9 +140,9 @@ pub struct Probe {
 pub struct Host {
     /// Its name in the inventory.
     pub name: String,
-    /// Where it stands; hosts of one site fail together.
+    /// The host's site (failure domain), or its name if it has none.
     pub site: String,
-    /// Part of the world.
+    /// The host's region; empty if it has none.
     pub region: String,
     /// Where its agent listened.
     pub address: Option<SocketAddr>,
@@ -154,12 +152,12 @@ pub struct Host {
     pub report: Option<AgentReport>,
     /// Its clock minus the median clock of all, in milliseconds.
     pub clock_ahead_ms: Option<f64>,
-    /// How far that may be off.
+    /// The error bound of `clock_ahead_ms`.
     pub clock_error_ms: Option<f64>,
 }
 
 impl Probe {
-    /// The account of the host at index `from` about its packets to `to`.
+    /// The measurements that the host at index `from` reported for its peer `to`.
     pub fn link(&self, from: usize, to: usize) -> Option<&Link> {
         let report = self.hosts.get(from)?.report.as_ref()?;
         report.links.iter().find(|link| usize::from(link.peer) == to)
@@ -170,7 +168,7 @@ impl Probe {
         self.link(to, from).is_some_and(|link| link.is_heard)
     }
 
-    /// Round trips of small packets as either end saw them: the worse account.
+    /// The small-packet RTT between two hosts, from the direction with the higher p95.
     pub fn round_trip(&self, one: usize, other: usize) -> Option<RoundTrip> {
         let there = self.link(one, other).and_then(|link| link.small.round_trip);
         let back = self.link(other, one).and_then(|link| link.small.round_trip);
@@ -180,7 +178,7 @@ impl Probe {
         }
     }
 
-    /// Share of round trips that failed in either direction: small packets, large ones. The worse account of the two.
+    /// The round-trip loss between two hosts as (small packets, large packets), each from the worse direction.
     pub fn loss(&self, one: usize, other: usize) -> Option<(f64, f64)> {
         let accounts = [self.link(one, other), self.link(other, one)];
         let worst = |of: fn(&Link) -> &Exchange| {
@@ -190,7 +188,7 @@ impl Probe {
         Some((worst(|link| &link.small)?, worst(|link| &link.large)?))
     }
 
-    /// Share of packets lost on the way from one host to the other, by both accounts: small packets, large ones.
+    /// The one-way loss as (small packets, large packets), from the sender's and the receiver's counts.
     pub fn loss_one_way(&self, from: usize, to: usize) -> Option<(f64, f64)> {
         let sent = self.link(from, to)?;
         let heard = self.link(to, from)?;

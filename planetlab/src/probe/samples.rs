@@ -27,7 +27,7 @@ fn report(me: usize, row: &[f64]) -> AgentReport {
     }
 }
 
-/// Of a machine that nothing is wrong with.
+/// The facts of a healthy machine.
 pub fn facts() -> Facts {
     Facts {
         cores: 4,

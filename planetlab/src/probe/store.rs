@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use super::record::{LAYOUT, Probe};
 use crate::when;
 
-/// Probes that are read back at most, the latest ones: two weeks of one an hour.
+/// The maximum number of probes to load, keeping the latest: two weeks of hourly probes.
 const PROBES_READ_MAX: usize = 336;
 
-/// Writes a probe; where it stands.
+/// Saves a probe, and returns the file's path.
 ///
 /// # Errors
-/// The file that could not be written.
+/// The file could not be written.
 pub fn save(directory: &Path, probe: &Probe) -> Result<PathBuf> {
     let folder = directory.join("probes");
     fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let file = folder.join(format!("{}.json", when::in_name(probe.started_unix_seconds)));
-    // Under another name first: a reader never finds half a file.
+    // Write and then rename, so that no reader sees a partial file.
     let half = file.with_extension("half");
     let text = serde_json::to_string(probe).expect("a probe has only text, numbers and lists");
     fs::write(&half, text)
@@ -33,7 +33,7 @@ pub fn is_worth_keeping(probe: &Probe) -> bool {
     probe.hosts.iter().any(|host| host.report.is_some())
 }
 
-/// All kept probes that say something, the oldest first.
+/// Loads the latest saved probes, oldest first, except those in which no host reported.
 ///
 /// # Errors
 /// The file that cannot be read.

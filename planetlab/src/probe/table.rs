@@ -6,10 +6,10 @@ use super::mesh;
 use super::record::{Facts, Probe};
 use crate::when;
 
-/// Pairs that are printed by name.
+/// The number of slowest pairs to list.
 const WORST_PAIRS: usize = 5;
 
-/// The whole text.
+/// Renders a probe as a text table.
 pub fn text(probe: &Probe) -> String {
     let width = probe.hosts.iter().map(|host| host.name.len()).max().unwrap_or(0).max(4);
     let started = when::for_people(probe.started_unix_seconds);
@@ -31,7 +31,7 @@ pub fn text(probe: &Probe) -> String {
 
 fn line(probe: &Probe, at: usize) -> String {
     let Some(report) = &probe.hosts[at].report else { return "no report".to_owned() };
-    // A host that is not there does not count as the others' loss.
+    // A host without a report must not count as packet loss of its peers.
     let is_present = |other: &usize| *other != at && probe.hosts[*other].report.is_some();
     let others: Vec<usize> = (0..probe.hosts.len()).filter(is_present).collect();
     let trips: Vec<_> = others.iter().filter_map(|other| probe.round_trip(at, *other)).collect();
@@ -55,7 +55,7 @@ fn line(probe: &Probe, at: usize) -> String {
     )
 }
 
-/// The middle one; the upper of two.
+/// The median; for an even count, the upper of the two middle values.
 pub fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

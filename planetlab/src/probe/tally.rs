@@ -1,4 +1,4 @@
-//! What an agent remembers of one other agent while it measures, and the account that comes of it.
+//! An agent's per-peer counters and RTT samples, from which its report is built.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::record::{Exchange, Link, RoundTrip};
 #[derive(Debug, Default)]
 pub struct Asked {
     sent: u64,
-    /// By sequence number: the round trip, once there is one.
+    /// The RTT of each ping by sequence number; `None` until its reply arrives.
     answers: Vec<Option<Duration>>,
     duplicates: u64,
     received: u64,
@@ -20,11 +20,11 @@ pub struct Asked {
 pub struct PeerTally {
     /// Small packets.
     pub small: Asked,
-    /// Large ones.
+    /// Large packets.
     pub large: Asked,
     is_heard: bool,
     seen_as: Option<SocketAddr>,
-    /// The shortest round trip so far and what it says about the peer's clock, in nanoseconds ahead of ours.
+    /// The lowest RTT so far, and the offset of the peer's clock from ours in that exchange, in nanoseconds.
     clock: Option<(Duration, f64)>,
 }
 
@@ -35,22 +35,22 @@ impl Asked {
         u32::try_from(self.answers.len() - 1).expect("rates and times are limited, so packets are few")
     }
 
-    /// Takes back the last sequence number: its packet could not leave.
+    /// Releases the last sequence number after a failed send.
     pub fn take_back(&mut self) {
         self.answers.pop();
     }
 
-    /// Notes that the packet with the last sequence number left.
+    /// Counts a ping as sent.
     pub fn on_sent(&mut self) {
         self.sent += 1;
     }
 
-    /// Notes a packet that the peer sent of itself.
+    /// Counts a ping received from the peer.
     pub fn on_asked(&mut self) {
         self.received += 1;
     }
 
-    /// Notes an answer; whether it is the first to a packet that was sent.
+    /// Records a reply. Returns false for a duplicate or an unknown sequence number.
     pub fn on_answer(&mut self, sequence: u32, round_trip: Duration) -> bool {
         match self.answers.get_mut(sequence as usize) {
             None => false,
@@ -91,7 +91,7 @@ impl PeerTally {
         self.is_heard
     }
 
-    /// Notes the four clocks of an exchange, in nanoseconds from 1970.
+    /// Updates the clock offset from an exchange's four timestamps (Unix nanoseconds), if its RTT is the lowest so far.
     pub fn on_clocks(&mut self, round_trip: Duration, asked: u64, came: u64, left: u64, back: u64) {
         if self.clock.is_some_and(|(shortest, _)| shortest <= round_trip) {
             return;
@@ -101,7 +101,7 @@ impl PeerTally {
         self.clock = Some((round_trip, (ahead_there + ahead_back) / 2.0));
     }
 
-    /// The account.
+    /// Summarizes the measurements for the report.
     pub fn link(&self, peer: u16) -> Link {
         Link {
             peer,
@@ -114,7 +114,7 @@ impl PeerTally {
     }
 }
 
-/// The percentiles of round trips that stand in the order in which they were asked for.
+/// Computes RTT statistics. The samples must be in send order, because jitter compares consecutive ones.
 fn round_trip(in_order: &[f64]) -> Option<RoundTrip> {
     let mut sorted = in_order.to_vec();
     sorted.sort_by(f64::total_cmp);

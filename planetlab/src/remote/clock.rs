@@ -1,9 +1,7 @@
-//! How far a host's clock is from this machine's, by asking for its time over a master connection that is there
-//! already.
+//! Measures a host's clock offset from this machine, over an existing SSH master connection.
 //!
-//! A script on the host answers each line with its time. Of several exchanges the one with the shortest round trip
-//! counts, and the host's time is taken for that of the exchange's middle; so half of that round trip is the most by
-//! which the result can be wrong.
+//! A script on the host replies to each line with its time. The exchange with the lowest RTT is used, and the host's
+//! timestamp is assumed to lie at its midpoint, so the error is at most half that RTT.
 
 use super::{Fleet, HostError, Output, failure, login};
 use crate::inventory::Host;
@@ -13,9 +11,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How many times a host is asked.
+/// The number of time queries per measurement.
 const EXCHANGES: usize = 8;
-/// Answers a line with the time; `date +%s.%N` knows no nanoseconds everywhere, and then says "N".
+/// Prints the time for each input line. Some versions of `date` lack `%N`, and print a literal "N".
 const SCRIPT: &str = "while read -r line; do date +%s.%N; done";
 
 /// How far a clock is from this machine's.
@@ -73,7 +71,7 @@ enum Trouble {
     NoTime(String),
 }
 
-/// Takes the lines of the script as they come.
+/// Reads the script's output on a thread. Each line comes with its monotonic and wall clock arrival times.
 fn lines(child: &mut Child) -> Receiver<(Instant, SystemTime, String)> {
     let stdout = child.stdout.take().expect("it is piped");
     let (sender, receiver) = channel();
@@ -113,7 +111,7 @@ fn exchange(
     best.ok_or(Trouble::Ended)
 }
 
-/// The offset by one exchange: `now` is when the answer came.
+/// Computes the offset from one exchange. `line` is the host's timestamp, and `now` is when it arrived.
 fn offset(round_trip: Duration, now: SystemTime, line: &str) -> Option<ClockOffset> {
     let theirs: f64 = line.trim().trim_end_matches(".N").parse().ok()?;
     let ours = now.duration_since(UNIX_EPOCH).ok()?.as_secs_f64() - round_trip.as_secs_f64() / 2.0;

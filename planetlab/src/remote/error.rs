@@ -1,4 +1,4 @@
-//! What is the matter with a host, from what ssh or a script said, in words for the person who has to mend it.
+//! Classifies the failures of ssh and of remote scripts, with messages that tell the operator what to fix.
 
 use super::{LOCKED_STATUS, Output};
 use std::fmt;
@@ -6,29 +6,29 @@ use std::time::Duration;
 
 /// Longest part of a script's last line that is shown.
 const LINE_CHARS_MAX: usize = 300;
-/// Status by which ssh says that it failed itself.
+/// The exit status with which ssh reports its own errors.
 pub(super) const SSH_FAILED_STATUS: i32 = 255;
 
 /// Why something could not be done on a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostError {
-    /// No connection: it is down, refuses, or has no such name. With what ssh said.
+    /// The host is down, refuses connections or does not resolve. Holds ssh's message.
     Dead(String),
-    /// The connection was there and ended before the command did, which may go on.
+    /// The connection was lost during the command, which may still be running.
     Broken,
-    /// It does not let this user in with this key.
+    /// SSH authentication failed.
     WrongKey,
-    /// Its own key is not known here.
+    /// The host key is not in `known_hosts`.
     UnknownHostKey,
-    /// Its own key is not the one that is known here.
+    /// The host key differs from the one in `known_hosts`.
     ChangedHostKey,
-    /// Its login shell ended without starting the script. With its last line.
+    /// The login shell exited without starting the script. Holds its last line of output.
     Login(String),
-    /// It did not finish in time.
+    /// The command did not finish within this timeout.
     TimedOut(Duration),
-    /// There is no room on its disk.
+    /// The host's disk is full, or the quota is exceeded.
     DiskFull,
-    /// Another user is at work there; with the user, the time and the purpose.
+    /// Another command holds the host's lock. Holds its user, start time and purpose.
     Locked(String),
     /// A command did not succeed.
     Failed {
@@ -37,7 +37,7 @@ pub enum HostError {
         /// The last line that it wrote to stderr, or else to stdout.
         last_line: String,
     },
-    /// The host is not to blame: `ssh` could not be run here, or a value is wrong.
+    /// An error detected on this machine, such as a failure to run `ssh` or an invalid value.
     Here(String),
 }
 
@@ -118,14 +118,14 @@ impl fmt::Display for HostError {
 
 impl std::error::Error for HostError {}
 
-/// Whether ssh had a connection that ended early. It always says why a connection does not come about. Of one that
-/// ended early it says nothing, or one of these.
+/// Whether ssh's stderr indicates a lost connection. It always explains a failure to connect, whereas a lost connection
+/// leaves no message or one of a few known ones.
 fn is_broken(said: &str) -> bool {
     let words = ["client_loop: ", " closed by remote host", "Timeout, server ", "mux_client_read_packet"];
     said.trim().is_empty() || words.iter().any(|word| said.contains(word))
 }
 
-/// Whether a line of ssh's is about options with which it cannot work, whatever the host is like.
+/// Whether a line of ssh's stderr reports unusable local options, rather than a problem with the host.
 fn is_about_options(line: &str) -> bool {
     ["command-line", "ControlPath ", "unix_listener: "].iter().any(|begin| line.starts_with(begin))
 }

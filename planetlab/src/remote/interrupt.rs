@@ -1,8 +1,8 @@
-//! What Ctrl-C, SIGTERM or a closed terminal leaves behind: nothing.
+//! Cleans up after SIGINT, SIGTERM and SIGHUP.
 //!
-//! Masters have sessions of their own and would outlive this process by their idle time, temporary directories for
-//! good. So a thread waits for the signal, tells the masters to end, removes the directories and ends the process. The
-//! directories are listed in a static, because a signal is for the whole process, too.
+//! SSH master connections run in their own sessions and would outlive this process until their idle timeout, and
+//! temporary directories would stay forever. So a thread waits for a signal, closes the masters, removes the
+//! directories and exits. The list of directories is a static, because signals are process-wide too.
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -20,7 +20,7 @@ use violet_cli_support::signals::heeded;
 /// How long the thread that handles a signal may wait for a CPU.
 const SIGNAL_GRACE: Duration = Duration::from_secs(2);
 
-/// Temporary directories that are in use. One is made and removed while the lock is held, so none is missed.
+/// The temporary directories in use. They are created and removed under this lock, so the signal thread misses none.
 static DIRECTORIES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 static WATCH: Once = Once::new();
 /// Set by the signal handler.
@@ -31,10 +31,10 @@ static IS_ENDING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 pub struct TemporaryDirectory(PathBuf);
 
 impl TemporaryDirectory {
-    /// The directory that `make` makes.
+    /// Creates a directory with `make`, and registers it for cleanup.
     ///
     /// # Errors
-    /// Those of `make`, and the kernel's when no signal can be watched.
+    /// `make` fails, or the signal handlers cannot be installed.
     pub fn new(make: impl FnOnce() -> io::Result<tempfile::TempDir>) -> io::Result<Self> {
         let mut begun = Ok(());
         WATCH.call_once(|| begun = watch());
@@ -45,7 +45,7 @@ impl TemporaryDirectory {
         Ok(Self(made))
     }
 
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
@@ -61,7 +61,7 @@ impl Drop for TemporaryDirectory {
     }
 }
 
-/// Does not return when a signal is ending the process: connections break then, which is no fault of any host.
+/// Blocks forever if a signal is terminating the process, so that the resulting lost connections are not blamed on hosts.
 ///
 /// A terminal signals the whole process group, and `ssh` can exit before this process has run its handler. So if
 /// `may_be_signal`, this waits [`SIGNAL_GRACE`] for the handler.
@@ -95,7 +95,7 @@ fn watch() -> io::Result<()> {
     Ok(())
 }
 
-/// Ends the masters whose sockets are in a directory, and removes it. Only processes of this machine are asked.
+/// Closes the SSH masters whose sockets are in `directory`, and removes it. This does not wait for any host.
 fn clear(directory: &Path) {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let sockets = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_socket()));
@@ -106,7 +106,7 @@ fn clear(directory: &Path) {
             .args(["-O", "exit", "-F", "none", "master"]);
         ssh.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
     });
-    // All at once; each takes some milliseconds.
+    // Collecting starts all commands before the first wait, since each takes a few milliseconds.
     for mut ssh in told.collect::<Vec<_>>() {
         drop(ssh.wait());
     }

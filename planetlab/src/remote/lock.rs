@@ -1,13 +1,12 @@
 //! One user at a time on a host: a lock file in its directory, with the holder, the time and the purpose.
 //!
-//! The lock is taken and released by the script that needs it, so that it costs no round trip. Its holder is a process
-//! of the host, named with its start time: a lock whose process is gone, as after a crash of the host, is taken over.
-//! One whose process lives is respected unless forced.
+//! The script that needs the lock takes and releases it, which saves round trips. The holder is identified by PID and
+//! start time. A stale lock, as after a host crash, is taken over; a live one only with `--force`.
 
 use super::quoted;
 use crate::inventory::Host;
 
-/// Functions and the taking of the lock; `D`, `OWNER`, `PURPOSE`, `FORCE` and `NEEDED` are set before.
+/// Shell code that defines helper functions and takes the lock. It expects `D`, `OWNER`, `PURPOSE`, `FORCE` and `NEEDED`.
 const TAKE: &str = r#"
 is_full() {
   free=$(df -Pk "$D" 2>/dev/null | { read -r _; read -r _ _ _ free _; echo "$free"; })
@@ -61,8 +60,8 @@ pub fn locked(host: &Host, purpose: &str, is_forced: bool, body: &str) -> String
     script(host, purpose, is_forced, true, body)
 }
 
-/// The same for what must also be possible where no lock can be written, as on a full disk. A lock that another user
-/// holds is respected all the same.
+/// Like [`locked`], but runs `body` without the lock if that cannot be written, as on a full disk. Another user's lock
+/// is still respected.
 #[must_use]
 pub fn locked_if_possible(host: &Host, purpose: &str, is_forced: bool, body: &str) -> String {
     script(host, purpose, is_forced, false, body)
@@ -80,10 +79,10 @@ fn script(host: &Host, purpose: &str, is_forced: bool, is_needed: bool, body: &s
     format!("{head}{TAKE}{body}\n")
 }
 
-/// The user who works here: `user@machine`.
+/// The local user, as `user@machine`.
 #[must_use]
 pub fn owner() -> String {
-    // Not from the user database: a static program cannot look into it on every system.
+    // Use the environment, because a static binary cannot query the user database on every system.
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
     let uid = nix::unistd::getuid();
     let user = user.unwrap_or_else(|_| if uid.is_root() { "root".into() } else { format!("user-{uid}") });

@@ -6,19 +6,21 @@
 
 use super::{Output, quoted};
 
-/// Each marker ends a line. Those of the two streams differ, because a start-up file may merge the streams.
+/// Marks the start of the script's stdout. Each marker ends a line. Stderr has its own markers, because a start-up file
+/// may merge the streams.
 pub const STDOUT_BEGIN: &str = "violet-testbed:stdout-begin";
 const STDOUT_END: &str = "violet-testbed:stdout-end:";
 const STDERR_BEGIN: &str = "violet-testbed:stderr-begin";
 const STDERR_END: &str = "violet-testbed:stderr-end";
-/// If a start-up file replaces the shell with another, this keeps that one from executing the input.
+/// Marks the start of the script's input. If a start-up file execs another shell, `exit 1` keeps it from executing that
+/// input.
 const STDIN_BEGIN: &str = "exit 1 # violet-testbed:stdin-begin";
-/// Lines that start-up files may read. They get empty ones.
+/// The number of empty lines sent before the input, for start-up files that prompt.
 const PROMPTS_MAX: usize = 16;
-/// BSD csh refuses words above 1,024 bytes, and an escape takes five.
+/// The script bytes per command word. BSD csh rejects words above 1,024 bytes, and an escaped byte takes five.
 const WORD_BYTES_MAX: usize = 200;
 
-/// Undoes what would change the meaning of a script.
+/// Resets the shell options, environment, umask and working directory that start-up files may have changed.
 const RESET: &str = r#"set +Cefuvx
 unset BASH_ENV CDPATH ENV GZIP POSIXLY_CORRECT QUOTING_STYLE TAR_OPTIONS
 export LC_ALL=C PATH="/usr/bin:/bin:/usr/sbin:/sbin${PATH:+:$PATH}"
@@ -81,7 +83,7 @@ fn cut_before(stream: &mut Vec<u8>, marker: &str) -> bool {
     found.inspect(|at| drop(stream.drain(..at + line.len()))).is_some()
 }
 
-/// Returns what followed the marker.
+/// Truncates `stream` at the last `marker`, and returns what followed it.
 fn cut_after(stream: &mut Vec<u8>, marker: &str) -> Option<String> {
     let at = stream.windows(marker.len()).rposition(|window| window == marker.as_bytes())?;
     Some(String::from_utf8_lossy(&stream.split_off(at)[marker.len()..]).into_owned())

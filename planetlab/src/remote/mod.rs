@@ -1,5 +1,5 @@
-//! Work on hosts by the system's `ssh`, so that a user's configuration, jump hosts, agents and hardware keys keep
-//! working.
+//! Runs scripts on hosts with the system's `ssh`, so that a user's configuration, jump hosts, agents and hardware keys
+//! work.
 //!
 //! The first command to a host leaves a master connection behind (`ControlMaster=auto`), and later ones cost a round
 //! trip or two over it. The masters' sockets live in a private directory with short names, because the path of a Unix
@@ -9,7 +9,7 @@
 //! gives a `ControlPath`, the master is the user's: it stays for the next command, which is spared some twelve round
 //! trips.
 //!
-//! What goes wrong is a [`HostError`], in words for the person who has to do something about it.
+//! Failures are classified as [`HostError`]s, whose messages tell the operator what to fix.
 //!
 //! Deliberately not here: passwords (`BatchMode`), and accepting unknown host keys (the inventory's `ssh_options` or
 //! ssh's configuration may).
@@ -39,13 +39,13 @@ pub use lock::{locked, locked_if_possible, owner};
 
 /// How long a host may take to accept a connection.
 pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long an unused master stays, should this process not be able to end it.
+/// The idle timeout of an SSH master connection (`ControlPersist`), in case this process cannot close it.
 pub const MASTER_IDLE: Duration = Duration::from_secs(60);
-/// A good deadline for a script that only looks or changes small things. It holds the connection's set-up, too.
+/// The timeout for quick scripts, including connection setup.
 pub const SHORT_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a master may take to end when it is told to. It is a process of this machine.
+/// The timeout for closing an SSH master, which is a local process.
 const MASTER_END_MAX: Duration = Duration::from_secs(3);
-/// Longest path of a directory for sockets: a socket's name, and what ssh adds to it while it makes one, need 37 bytes.
+/// The longest path of the socket directory. Of a socket path's 107 bytes, the name and ssh's temporary suffix need 37.
 const SOCKET_DIR_BYTES_MAX: usize = 107 - 37;
 /// Status of a script that found the host's lock held; the holder is its last line on stderr.
 pub const LOCKED_STATUS: i32 = 75;
@@ -74,7 +74,7 @@ pub type PerHost<'a, T> = Vec<(&'a Host, Result<T, HostError>)>;
 #[derive(Debug)]
 pub struct Fleet {
     sockets: TemporaryDirectory,
-    /// Hosts to which there may be a master, by name.
+    /// The hosts that may have an SSH master connection, by name.
     reached: Mutex<BTreeMap<String, Host>>,
 }
 
@@ -100,8 +100,7 @@ impl Fleet {
     /// Runs a script of the POSIX shell on a host, with `stdin` as its standard input.
     ///
     /// # Errors
-    /// [`HostError`] says what is the matter with the host or with the script. When the deadline has passed, the
-    /// local end is killed; what the script started on the host may go on.
+    /// SSH or the script failed. After a timeout the local `ssh` is killed, but remote processes may keep running.
     pub fn run(
         &self,
         host: &Host,
@@ -124,8 +123,7 @@ impl Fleet {
             .map_err(|error| HostError::Here(format!("invalid {name}: {error}")))
     }
 
-    /// Does something on all of these hosts, on at most `at_once` of them at the same time. A host that fails keeps
-    /// no other from its turn.
+    /// Calls `f` for every host, with at most `at_once` calls in parallel. A failure on one host does not stop the others.
     pub fn on_all<'a, T: Send>(
         &self,
         hosts: &[&'a Host],
@@ -164,12 +162,12 @@ impl Fleet {
     /// `ssh` with all options of a host.
     fn ssh(&self, host: &Host) -> Command {
         let mut command = Command::new("ssh");
-        // Messages are recognised, so they have to be in the language of the C locale.
+        // Errors are classified by ssh's messages, so those must not be localized.
         command.env("LC_ALL", "C").args(["-T", "-x", "-a"]);
         let mut option = |text: String| {
             command.arg("-o").arg(text);
         };
-        // The first mention of an option counts for ssh: what must be, then the host's, our defaults, and the user's
+        // The first value of an ssh option wins. The order is: required options, the host's, our defaults, the user's
         // configuration.
         option("BatchMode=yes".into());
         option("ControlMaster=auto".into());
@@ -196,7 +194,7 @@ impl Fleet {
         command
     }
 
-    /// Ends the masters, also those of hosts that do not answer: only the local process is asked.
+    /// Closes the SSH masters. This works for unresponsive hosts too, because it contacts only local processes.
     fn close(&self) {
         let reached =
             std::mem::take(&mut *self.reached.lock().expect("no thread panics while it holds the lock"));
@@ -205,7 +203,7 @@ impl Fleet {
             if self.sockets.path().join(socket_name(&host.name)).exists() {
                 let mut command = self.ssh(host);
                 command.args(["-O", "exit"]).arg("--").arg(&host.host);
-                // A master that does not end has lost its socket with the directory and ends when it is idle.
+                // A master that fails to exit loses its socket with the directory, and exits at its idle timeout.
                 process::run(command, Vec::new(), MASTER_END_MAX)?;
             }
             Ok(())
@@ -231,7 +229,7 @@ fn outcome(status: Option<i32>, mut output: Output) -> Result<Output, HostError>
     }
 }
 
-/// What is the matter with a host on which a command did not succeed.
+/// Classifies a failed command. Does not return if a signal is terminating this process.
 fn failure(status: Option<i32>, output: &Output) -> HostError {
     let error = HostError::of(status, output);
     // Once connected, ssh catches the signal and exits like after a lost connection.
@@ -244,14 +242,15 @@ fn socket_name(host: &str) -> String {
     blake3::hash(host.as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// A path as the value of an option, which ssh parts at blanks. Whoever wrote it by ssh's rules already is left alone.
+/// Quotes a path for an ssh option, because ssh splits values at spaces. A path that is already quoted or escaped is
+/// unchanged.
 fn path_of_ssh(path: &Path) -> String {
     let text = path.display().to_string();
     let is_written = text.starts_with(['"', '\'']) || text.contains('\\');
     if is_written { text } else { format!("\"{}\"", text.replace('"', "\\\"")) }
 }
 
-/// Prints what went wrong, one line a host, and says whether all went well.
+/// Prints one line for each failed host. Returns true if none failed.
 pub fn tell_failures<T>(results: &PerHost<'_, T>) -> bool {
     for (host, result) in results {
         if let Err(error) = result {

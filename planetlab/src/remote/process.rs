@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Most bytes that are taken of each stream; the rest is read and dropped.
+/// The maximum captured size of stdout and of stderr. The rest is discarded.
 const STREAM_BYTES_MAX: u64 = 1 << 30;
 /// How often a process that has closed its pipes is asked whether it has ended.
 const END_CHECK_INTERVAL: Duration = Duration::from_millis(2);
@@ -32,7 +32,7 @@ pub fn run(mut command: Command, stdin: Vec<u8>, deadline: Duration) -> Result<E
     command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| HostError::Here(format!("ssh: {error}")))?;
     if let Some(mut pipe) = child.stdin.take() {
-        // A process that does not read it all says so by other means.
+        // A write error is ignored: a process that stops reading reports that through its exit status or output.
         thread::spawn(move || drop(pipe.write_all(&stdin)));
     }
     let stdout = read(child.stdout.take().expect("it is piped"));
@@ -52,7 +52,7 @@ pub fn run(mut command: Command, stdin: Vec<u8>, deadline: Duration) -> Result<E
     }
 }
 
-/// Kills a process and takes its status, so that nothing is left of it.
+/// Kills and reaps a process, and returns the timeout error.
 fn end(child: &mut Child, deadline: Duration) -> HostError {
     // It may have ended by itself in between, which is as good.
     drop(child.kill());
@@ -66,7 +66,7 @@ fn read(stream: impl Read + Send + 'static) -> Receiver<Vec<u8>> {
     thread::spawn(move || {
         let mut stream = stream;
         let mut bytes = Vec::new();
-        // What was read before an error is all that there is.
+        // After a read error, keep the bytes read so far.
         drop((&mut stream).take(STREAM_BYTES_MAX).read_to_end(&mut bytes));
         drop(io::copy(&mut stream, &mut io::sink()));
         drop(sender.send(bytes));

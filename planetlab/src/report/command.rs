@@ -14,7 +14,7 @@ use crate::probe::store;
 use crate::setup::{Setup, Subject};
 use crate::{files, memory};
 
-/// Describes `report`.
+/// Defines the `report` subcommand.
 pub fn command() -> Command {
     let file = |name: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name("file").help(help).value_parser(value_parser!(PathBuf))
@@ -37,7 +37,7 @@ pub fn command() -> Command {
         )
 }
 
-/// Does `report`.
+/// Runs `report`.
 ///
 /// # Errors
 /// Nothing to report, an unknown run, or a file that cannot be read or written.

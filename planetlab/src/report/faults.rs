@@ -16,7 +16,7 @@ use crate::probe::table::median;
 /// A request that is sent this long before a fault may still be in flight when it begins.
 const IN_FLIGHT_SECONDS: f64 = 1.0;
 
-/// One for the latest run of each plan that had a fault.
+/// A section for each plan whose latest run had an injected fault.
 pub fn timelines(results: &[Measured]) -> Vec<Charted> {
     let latest: BTreeMap<_, _> = results.iter().map(|measured| (&measured.plan, measured)).collect();
     latest.into_values().filter_map(timeline).collect()

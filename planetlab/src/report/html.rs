@@ -10,10 +10,10 @@ use violet_results::reports::CHART_STYLE;
 use super::Report;
 use super::tables::{Cell, Table};
 
-/// Shades of a heat map.
+/// The number of shades in a heat map.
 const SHADES: usize = 20;
 
-/// The whole page.
+/// Renders the report as an HTML page.
 pub fn page(report: &Report) -> String {
     let (tone, word) = if report.has_failed { ("bad", "Failed.") } else { ("good", "Good.") };
     let rest = report.verdict.strip_prefix(word).unwrap_or(&report.verdict);

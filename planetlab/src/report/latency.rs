@@ -12,7 +12,7 @@ use crate::when;
 /// A cell has the darkest shade at this many RTTs above its limit.
 const EXCESS_RTTS_MAX: f64 = 4.0;
 
-/// Both tables.
+/// The latency tables by operation and by site.
 pub fn tables(measurement: &Measurement) -> [Table; 2] {
     let operations =
         measurement.origins.iter().flat_map(|origin| origin.operations.keys().copied()).collect();
@@ -118,13 +118,13 @@ fn heat(samples: &[Sample]) -> Option<f64> {
 fn median_interval(samples: &[Sample]) -> Option<String> {
     let mut all: Vec<f64> = samples.iter().map(|sample| sample.ms).collect();
     all.sort_by(f64::total_cmp);
-    // The count below the median is binomial, with a standard deviation of half the root of all.
+    // The number of samples below the median is binomial, with a standard deviation of sqrt(count) / 2.
     let count = all.len() as f64;
     let outside = (((count + 1.0 - 1.96 * count.sqrt()) / 2.0) as usize).checked_sub(1)?;
     Some(format!("{} to {}", words::latency(all[outside]), words::latency(all[all.len() - 1 - outside])))
 }
 
-/// By nearest rank.
+/// The nearest-rank percentile of `figure` over the samples.
 fn percentile(samples: &[Sample], percent: usize, figure: impl Fn(&Sample) -> f64) -> Option<f64> {
     let mut figures: Vec<f64> = samples.iter().map(figure).collect();
     figures.sort_by(f64::total_cmp);

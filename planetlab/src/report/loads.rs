@@ -14,7 +14,7 @@ const HEAT_MAP_HOURS_MIN: usize = 3;
 /// The headings of [`figures`].
 pub const FIGURES: [&str; 6] = ["requests", "measured for", "goodput", "failed", "p50", "p99"];
 
-/// The tables of all ordinary runs.
+/// The load tables of all runs except faults and sweeps.
 pub fn tables(results: &[Measured]) -> Vec<Table> {
     let ordinary = || results.iter().filter(|measured| measured.is_ordinary() && !measured.phases.is_empty());
     let plans: BTreeSet<&str> = ordinary().map(|measured| measured.plan.as_str()).collect();

@@ -7,7 +7,7 @@ use violet_results::escape::markdown as plain;
 use super::Report;
 use super::tables::Table;
 
-/// The whole text.
+/// Renders the report as Markdown.
 pub fn text(report: &Report) -> String {
     let mut text =
         format!("# {}\n\n**{}**\n\n{}\n", plain(&report.title), plain(&report.verdict), plain(&report.about));

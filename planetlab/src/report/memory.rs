@@ -9,7 +9,7 @@ use crate::memory::{INTERVAL, SAMPLES_MAX, Sample, Traces};
 use crate::probe::table::median;
 use crate::when;
 
-/// `None` without samples.
+/// The report's memory section, or `None` without samples.
 pub fn section(traces: &Traces, results: &[Measured]) -> Option<Charted> {
     let start = traces.values().flatten().map(|sample| sample.unix_seconds).min()?;
     let since = |unix_seconds: u64| unix_seconds as f64 - start as f64;

@@ -9,18 +9,18 @@ use super::results::Measured;
 use crate::latency::record::{Measurement, Series};
 use crate::setup::{HostSetup, Setup};
 
-/// Hosts or measurements that are named beside a value. The rest are counted.
+/// The maximum number of hosts or measurements named beside a value. The rest are only counted.
 const NAMES_MAX: usize = 4;
 const UNKNOWN: &str = "not recorded";
 
-/// A term with its lines.
+/// An item of the method section: its heading and its lines.
 pub type Entry = (String, Vec<String>);
 
-/// What the title says about the network.
+/// The title's suffix that says whether the network was emulated or real; empty if unknown.
 pub fn network_kind(sources: Sources) -> &'static str {
     let emulated = sources.setups.iter().map(|(_, setup)| Some(setup.as_ref()?.emulation.is_some()));
     let kinds: BTreeSet<Option<bool>> = emulated.collect();
-    // Only a trial writes a journal.
+    // A journal implies an emulated network, because only a trial writes one.
     match (kinds.contains(&Some(true)) || sources.journal.is_some(), kinds.contains(&Some(false))) {
         (true, true) => ": emulated and real networks",
         (true, false) => ": emulated network",
@@ -29,7 +29,7 @@ pub fn network_kind(sources: Sources) -> &'static str {
     }
 }
 
-/// All entries.
+/// The items of the method section.
 pub fn entries(sources: Sources) -> Vec<Entry> {
     let of_setups = |describe: &dyn Fn(&Setup) -> Vec<String>| {
         let each = sources.setups.iter().map(|(name, setup)| {
@@ -57,7 +57,7 @@ pub fn entries(sources: Sources) -> Vec<Entry> {
     conditions.into_iter().chain(sources.latencies.iter().map(calls)).chain(plans(sources.results)).collect()
 }
 
-/// Each distinct value once. If there are several, each says where it applies.
+/// Turns (name, value) pairs into one line per distinct value. If there are several, each lists the names that have it.
 fn grouped<'a>(preposition: &str, values: impl Iterator<Item = (&'a str, String)>) -> Vec<String> {
     let mut names: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     values
@@ -123,7 +123,7 @@ fn plans(results: &[Measured]) -> Vec<Entry> {
             words::several(own().count() as u64, "result", "results")
         );
         let mut values: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
-        // The plan's own cluster is not started on a testbed.
+        // `cluster.*` settings do not apply, because the plan runs against the testbed's nodes.
         for (name, value) in
             own().flat_map(|it| &it.settings).filter(|(name, _)| !name.starts_with("cluster."))
         {

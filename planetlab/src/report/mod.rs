@@ -33,16 +33,16 @@ use crate::when;
 
 const EMULATOR_LIMITED: &str = "The machine was too busy for the emulator, so latencies are upper bounds.";
 
-/// A report, ready to be written down.
+/// The contents of a report, independent of the output format.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
-    /// Its name.
+    /// The heading.
     pub title: String,
-    /// Whether all went well, in a sentence or two: the first thing that is said.
+    /// The opening summary, which says whether anything failed.
     pub verdict: String,
     /// Whether the verdict is bad.
     pub has_failed: bool,
-    /// What it is made of.
+    /// A sentence with the numbers of probes, runs and results, and their time span.
     pub about: String,
     /// What stands out, in sentences.
     pub findings: Vec<String>,
@@ -74,7 +74,7 @@ pub struct Sources<'a> {
     pub probes: &'a [Probe],
     /// The runs, the oldest first.
     pub runs: &'a [Run],
-    /// Their results, as far as they could be read.
+    /// The readable results of `runs`.
     pub results: &'a [Measured],
     /// The results of `latency`.
     pub latencies: &'a [Measurement],
@@ -87,7 +87,7 @@ pub struct Sources<'a> {
 }
 
 impl Report {
-    /// `faults` names what could not be read.
+    /// Builds the report. `faults` lists the results that could not be read.
     pub fn new(sources: Sources, faults: Vec<String>) -> Self {
         let Sources { probes, runs, results, latencies, journal, .. } = sources;
         let latest = probes.last();
@@ -102,7 +102,7 @@ impl Report {
         let unheld = unheld(results);
         let reason = unheld.first().cloned();
         let faults: Vec<String> = faults.into_iter().chain(broken(runs)).chain(unheld).collect();
-        // What did not hold tells more than the exit status that came of it.
+        // A failed check is more informative than the exit status that it caused.
         let reason = reason.or_else(|| faults.first().cloned()).unwrap_or_default();
         let steps =
             journal.iter().flat_map(|journal| &journal.failed).map(|step| format!("trial step: {step}"));

@@ -8,18 +8,18 @@ use violet_results::words;
 
 use super::results::{Measured, Phase};
 
-/// Figures of all phases with one setting.
+/// The totals of several phases of the same load.
 #[derive(Clone, Debug, Default)]
 pub struct Sum {
-    /// Seconds in which requests fell due.
+    /// The length of the measurement window, in which requests were scheduled.
     pub window_seconds: f64,
-    /// Good answers in them.
+    /// Successful replies within the measurement window.
     pub good_in_window: u64,
-    /// Whole counts.
+    /// The counts of all requests, by outcome.
     pub counts: Counts,
     /// All latencies.
     pub latency: Latency,
-    /// Whether a generator held some of the figures down.
+    /// Whether the load generator was the bottleneck in any phase.
     pub is_limited: bool,
 }
 
@@ -33,12 +33,12 @@ impl Sum {
         self.is_limited |= phase.is_limited;
     }
 
-    /// Good answers a second, in the mean over the time of measuring.
+    /// The mean goodput: successful replies per second of the measurement window.
     pub fn good_per_second(&self) -> f64 {
         self.good_in_window as f64 / self.window_seconds.max(f64::MIN_POSITIVE)
     }
 
-    /// What a reader must know beside the figures; empty if nothing.
+    /// A warning if under 99 % of the offered requests succeeded or the generator was the bottleneck; otherwise empty.
     pub fn caveat(&self) -> String {
         let mut words = Vec::new();
         let reached = self.counts.good as f64 / self.counts.offered.max(1) as f64;
@@ -52,7 +52,7 @@ impl Sum {
     }
 }
 
-/// One line for each host and setting.
+/// Summarizes results, with one line for each client host and load.
 pub fn text(all: &[Measured]) -> String {
     let mut text = String::new();
     for measured in all {

@@ -21,13 +21,13 @@ pub struct Measured {
     pub started_unix_seconds: u64,
     /// The host that made the load.
     pub from: From,
-    /// The nodes that were asked.
+    /// The nodes under test.
     pub servers: Vec<Server>,
     /// The loads.
     pub phases: Vec<Phase>,
     /// Checks that did not hold, with what was seen.
     pub failed_checks: Vec<String>,
-    /// Why the run ended before its end, if it did.
+    /// Why the run stopped early, if it did.
     pub incomplete: Option<String>,
     /// The fault that a trial injected, with the whole result for its chart.
     pub faulted: Option<(Event, RunResult)>,
@@ -42,23 +42,23 @@ pub struct Measured {
 /// One load.
 #[derive(Clone, Debug)]
 pub struct Phase {
-    /// What repeats of one setting have in common.
+    /// The name that all repetitions of this load share.
     pub group: String,
-    /// Seconds in which requests fell due.
+    /// The length of the measurement window, in which requests were scheduled.
     pub window_seconds: f64,
-    /// Good answers in that time.
+    /// Successful replies within the measurement window.
     pub good_in_window: u64,
-    /// Whole counts.
+    /// The counts of all requests, by outcome.
     pub counts: Counts,
     /// Latency of all operations.
     pub latency: Packed,
-    /// By node that was asked first.
+    /// The counts and latency by entry node, to which a request was first sent.
     pub by_server: Vec<ServerShare>,
-    /// Whether the figures are the generator's.
+    /// Whether the load generator was the bottleneck.
     pub is_limited: bool,
 }
 
-/// The results of these runs, and in sentences what could not be read.
+/// Reads the results of `runs`. Also returns a message for each that is missing or unreadable.
 pub fn load(directory: &Path, runs: &[Run]) -> (Vec<Measured>, Vec<String>) {
     let (mut all, mut faults) = (Vec::new(), Vec::new());
     for run in runs {

@@ -1,8 +1,8 @@
-//! The tables of a report, ready for any way of writing them down: text with units, a tone where a value stands out, a
-//! share of the scale where a table is a heat map.
+//! The report's tables, independent of the output format. A cell has text with units, an optional highlight, and a
+//! shade in heat maps.
 //!
-//! What is added up and what is not: requests of one plan's setting (a grid cell, a rate) are added over hosts and
-//! repeats, never over different settings, since a percentile of two loads is one of neither.
+//! Requests of one load of a plan (a grid cell, a rate) are summed over hosts and repetitions. Different loads stay
+//! separate in the tables by hour, because their combined percentile would describe neither.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,19 +18,19 @@ use crate::probe::record::Probe;
 use crate::probe::table::median;
 use crate::when;
 
-/// Settings that have a table by region and hour; beyond it only the first ones, by name.
+/// The maximum number of loads that get a table by region and hour. The first ones by name are kept.
 const SETTINGS_MAX: usize = 24;
-/// A node stands out when its p99 is this many times the middle one's …
+/// A node is an outlier if its p99 is at least this multiple of the other nodes' median, and [`SLOW_MS`] above it.
 const SLOW_TIMES: f64 = 1.5;
-/// … and that much above it: on one site half a millisecond may be twice as long.
+/// The minimum absolute excess of an outlier's p99. Within one site, half a millisecond can already double it.
 const SLOW_MS: f64 = 5.0;
-/// Or when this much more of its requests fail than at the middle one.
+/// A node is also an outlier if its failure rate exceeds the other nodes' median by this much.
 const FAILED_MORE: f64 = 0.01;
 
 /// A table with its heading.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
-    /// What it shows.
+    /// The heading.
     pub title: String,
     /// How to read it.
     pub about: String,
@@ -45,9 +45,9 @@ pub struct Table {
 /// One cell.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cell {
-    /// What it says.
+    /// The visible text.
     pub text: String,
-    /// More of it, for a reader who points at it.
+    /// The tooltip.
     pub more: String,
     /// Place on the scale of a heat map, 0 to 1.
     pub heat: Option<f64>,
@@ -61,13 +61,13 @@ impl Cell {
         Self { text: text.into(), ..Self::default() }
     }
 
-    /// The same, marked if it is bad.
+    /// Sets whether the cell is highlighted as bad.
     pub fn bad_if(self, is_bad: bool) -> Self {
         Self { is_bad, ..self }
     }
 }
 
-/// A time of which there may be none.
+/// Formats an optional latency in milliseconds.
 fn time(value: Option<f64>) -> String {
     match value {
         None => "–".to_owned(),
@@ -142,7 +142,7 @@ fn place(probe: &Probe, at: usize) -> String {
     if host.region.is_empty() { host.site.clone() } else { format!("{}, {}", host.site, host.region) }
 }
 
-/// By region, then site, then name.
+/// The hosts' indices, sorted by region, site and name.
 fn order(probe: &Probe) -> Vec<usize> {
     let mut order: Vec<usize> = (0..probe.hosts.len()).collect();
     order.sort_by_key(|at| {
@@ -163,7 +163,7 @@ fn silent(probe: &Probe) -> String {
 /// Sums by region and hour of the day.
 type ByHour<'a> = BTreeMap<(&'a str, u32), Sum>;
 
-/// For each setting a table of rate and p99 by region and hour of the day.
+/// For each load, a table of goodput and p99 by region and hour of the day.
 pub fn by_hour(all: &[&Measured]) -> Vec<Table> {
     let mut settings: BTreeMap<(&str, &str), ByHour> = BTreeMap::new();
     for measured in all {
@@ -236,11 +236,11 @@ pub struct Node {
     pub name: String,
     /// Its site, if that is known.
     pub site: String,
-    /// How requests ended that asked it first.
+    /// The outcomes of the requests that were first sent to this node.
     pub counts: Counts,
-    /// Their latency.
+    /// The latency of the requests that were first sent to this node.
     pub latency: Latency,
-    /// Place in the probe, if it was probed.
+    /// The host's index in the probe, if it was probed.
     pub probed: Option<usize>,
 }
 
@@ -264,16 +264,16 @@ pub fn nodes(probe: Option<&Probe>, all: &[Measured]) -> Vec<Node> {
     nodes.into_iter().map(|(name, node)| Node { name, ..node }).collect()
 }
 
-/// The nodes that stand out, the worst first, each with the reason.
+/// The indices of the outlier nodes, worst first, each with the reason.
 pub fn outliers(nodes: &[Node]) -> Vec<(usize, String)> {
     let asked: Vec<usize> = (0..nodes.len()).filter(|at| 0 < nodes[*at].counts.sent).collect();
     if asked.len() < 3 {
-        // Of two nodes neither can be called the odd one.
+        // Identifying an outlier takes at least three nodes.
         return Vec::new();
     }
     let p99 = |at: usize| nodes[at].latency.ms(99.0);
     let failed = |at: usize| nodes[at].counts.failure_share();
-    // Without the node itself: in a small cluster it would shift the middle towards itself.
+    // The median excludes the node itself, which would skew it in a small cluster.
     let middle = |of: &dyn Fn(usize) -> f64, but: usize| {
         median(asked.iter().filter(|at| **at != but).map(|at| of(*at))).unwrap_or(0.0)
     };
@@ -413,7 +413,8 @@ struct WhatIf {
 }
 
 impl WhatIf {
-    /// The figures that improve by as much as makes a node an outlier. Some node is always the farthest.
+    /// Describes the figures that improve on `all` by the outlier thresholds. Smaller gains mean little, since some
+    /// node is always the farthest.
     fn gains(&self, all: &Self) -> Vec<String> {
         let figures = [("p99", self.p99, all.p99), ("worst RTT", self.worst_ms, all.worst_ms)];
         let notable = figures.into_iter().filter(|(_, ms, before)| {
@@ -422,7 +423,7 @@ impl WhatIf {
         notable.map(|(name, ms, before)| format!("{name} {} instead of {}", time(ms), time(before))).collect()
     }
 
-    /// What is compared: the tail, and the worst way.
+    /// The ranking key, lower being better: the p99 latency plus the worst RTT.
     fn key(&self) -> f64 {
         self.p99.unwrap_or(0.0) + self.worst_ms.unwrap_or(0.0)
     }

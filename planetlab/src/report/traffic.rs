@@ -5,7 +5,7 @@ use violet_results::words;
 use super::tables::{Cell, Table};
 use crate::journal::{Drain, Journal, WriteCost};
 
-/// Those of the two tables that have rows.
+/// The tables of write costs and of the return to idle, unless empty.
 pub fn tables(journal: &Journal) -> impl Iterator<Item = Table> {
     [writes(journal), drains(journal)].into_iter().filter(|table| !table.rows.is_empty())
 }

@@ -1,5 +1,5 @@
-//! From probes to what choosing needs: for each host its facts and its past, for each pair what a request between the
-//! two costs.
+//! Aggregates probes for host selection: each host's resources and availability, and each pair's estimated request
+//! latency.
 //!
 //! The latest probe says which hosts can be chosen at all. Figures of a pair are a mean over all probes in which both
 //! hosts were measured, each weighing half as much for every [`HALF_LIFE_SECONDS`] of age, so that one quiet hour does
@@ -10,7 +10,7 @@ use crate::probe::record::{Facts, Probe};
 
 /// After this time a probe weighs half as much.
 const HALF_LIFE_SECONDS: f64 = 24.0 * 3_600.0;
-/// A lost request is asked again after this long, the first time; the course protocol's figure.
+/// The course protocol's initial retry timeout.
 const RETRY_MS: f64 = 100.0;
 
 /// A host that may be chosen.
@@ -18,53 +18,53 @@ const RETRY_MS: f64 = 100.0;
 pub struct Candidate {
     /// Its name.
     pub name: String,
-    /// Where it stands.
+    /// The host's site (failure domain), or its name if it has none.
     pub site: String,
-    /// Part of the world.
+    /// The host's region; empty if it has none.
     pub region: String,
     /// Why the latest probe has no report of it.
     pub failure: Option<String>,
     /// What the latest probe found, if it did.
     pub facts: Option<Facts>,
-    /// Weighted share of earlier probes in which it did not report; with how many there were.
+    /// The age-weighted share of earlier probes that the host missed, and the number of probes considered.
     pub absent: (f64, usize),
     /// Clock minus the median clock, in milliseconds.
     pub clock_ahead_ms: Option<f64>,
 }
 
-/// What is known of two hosts together.
+/// The RTT and loss between two hosts, averaged over probes by age.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Pair {
     /// Whether UDP got both ways in the latest probe.
     pub is_open: bool,
     /// Round trip, median, in milliseconds.
     pub p50_ms: f64,
-    /// Round trip, 95 of 100.
+    /// The 95th percentile of the RTT.
     pub p95_ms: f64,
     /// Share of small round trips lost, 0 to 1.
     pub loss_small: f64,
-    /// Share of large ones.
+    /// The round-trip loss of large packets, 0 to 1.
     pub loss_large: f64,
 }
 
-/// All hosts and all pairs.
+/// All candidate hosts, and the measurements between them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Field {
     /// The hosts.
     pub hosts: Vec<Candidate>,
-    /// Row by row; nothing where the pair was never measured, and for a host with itself.
+    /// A row-major matrix of all pairs; `None` on the diagonal and for pairs that were never measured.
     pairs: Vec<Option<Pair>>,
 }
 
 impl Pair {
-    /// Milliseconds that a request between the two takes when it is slow, waits for repeats included.
+    /// The estimated tail latency of a request: the p95 RTT plus the mean retry delay due to loss.
     pub fn cost_ms(&self) -> f64 {
         self.p95_ms + RETRY_MS * self.loss_large.max(self.loss_small)
     }
 }
 
 impl Field {
-    /// What these probes, the oldest first, say; the last decides which hosts are there.
+    /// Aggregates `probes`, which are ordered oldest first. The latest one determines the set of hosts.
     pub fn new(probes: &[Probe]) -> Self {
         let Some(latest) = probes.last() else { return Self::default() };
         let count = latest.hosts.len();
@@ -84,7 +84,7 @@ impl Field {
         self.pairs[one * self.hosts.len() + other].as_ref()
     }
 
-    /// What a request between two hosts costs; without end if they do not reach each other.
+    /// The estimated request latency between two hosts; infinite unless UDP passes in both directions.
     pub fn cost_ms(&self, one: usize, other: usize) -> f64 {
         self.pair(one, other).filter(|pair| pair.is_open).map_or(f64::INFINITY, Pair::cost_ms)
     }
@@ -101,7 +101,7 @@ fn candidate(probes: &[Probe], latest: &Probe, at: usize) -> Candidate {
     let (mut absent, mut all, mut count) = (0.0, 0.0, 0);
     for probe in &probes[..probes.len() - 1] {
         let Some(then) = probe.hosts.iter().find(|then| then.name == host.name) else { continue };
-        // Where most were silent, the fault was the probe's: a taken port, or this machine's own network.
+        // If most hosts were silent, the probe itself failed, for example on a port in use or this machine's network.
         if 2 * probe.hosts.iter().filter(|then| then.report.is_some()).count() < probe.hosts.len() {
             continue;
         }

@@ -4,31 +4,31 @@ use super::candidate::Field;
 use super::filter::{Limits, filter};
 use super::search::{Score, Wish, may_join, search};
 
-/// Up to this round trip between the worst pair the nodes' `lan` preset fits: it waits 150 ms for the answer to a ping,
-/// and that must be several round trips, or jitter looks like a member that is silent.
+/// The highest p95 RTT of the worst pair for which the `lan` gossip preset is recommended. Its 150 ms ping timeout must
+/// span several RTTs, or jitter makes members look silent.
 pub const LAN_MS_MAX: f64 = 30.0;
-/// A clock that is further off than this is told: versions order by time when writers tie.
+/// A larger clock offset is reported, because timestamps order the versions of concurrent writes.
 const CLOCK_MS_MAX: f64 = 500.0;
 
-/// What came of choosing.
+/// The result of host selection.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Choice {
-    /// The chosen, by index.
+    /// The indices of the selected hosts.
     pub taken: Vec<usize>,
-    /// For each host of the field, why it was taken or left: a sentence.
+    /// For each candidate, why it was selected or not.
     pub reasons: Vec<String>,
     /// How good the cluster is.
     pub score: Score,
-    /// The worst pair of it, if there is one.
+    /// The selected pair with the highest estimated latency; `None` for a single host.
     pub worst_pair: Option<(usize, usize)>,
-    /// `lan` or `wan`.
+    /// The recommended gossip preset: `lan` or `wan`.
     pub gossip: &'static str,
 }
 
-/// Chooses.
+/// Selects the best cluster that the search finds within `limits` and `wish`.
 ///
 /// # Errors
-/// Why no such cluster can be had, in one line; each host's reason stands in the second part.
+/// No cluster was found. Returns the overall reason, and each host's eligibility.
 pub fn choose(field: &Field, limits: &Limits, wish: &Wish) -> Result<Choice, (String, Vec<String>)> {
     let faults = filter(field, limits);
     let able: Vec<usize> = (0..faults.len()).filter(|at| faults[*at].is_none()).collect();
@@ -109,7 +109,7 @@ fn why_taken(field: &Field, taken: &[usize], at: usize) -> String {
     text
 }
 
-/// The exchange that would have been best shows what the host would have cost.
+/// Explains why an eligible host was not selected: by a constraint, or by the score of the best swap that includes it.
 fn why_left(field: &Field, wish: &Wish, taken: &[usize], score: Score, at: usize) -> String {
     let mut best: Option<(Score, usize)> = None;
     let mut rule = None;

@@ -1,4 +1,4 @@
-//! The commands `rank` and `select`: options in, sentences out.
+//! The commands `rank` and `select`: their options and output.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ use crate::probe::record::Probe;
 use crate::probe::{store, table};
 use crate::when;
 
-/// Describes `rank`.
+/// Defines the `rank` subcommand.
 pub fn rank_command() -> Command {
     Command::new("rank")
         .about("Rank the probed hosts, best first, and explain why any are ineligible")
@@ -27,7 +27,7 @@ pub fn rank_command() -> Command {
         .args(limit_args())
 }
 
-/// Describes `select`.
+/// Defines the `select` subcommand.
 pub fn command() -> Command {
     Command::new("select")
         .about("Choose the hosts that make the best cluster: by the worst pair, then by the worst node")
@@ -111,7 +111,7 @@ fn limits(matches: &ArgMatches) -> Result<Limits> {
     })
 }
 
-/// Does `rank`.
+/// Runs `rank`.
 ///
 /// # Errors
 /// No probe, or wrong options.
@@ -122,7 +122,7 @@ pub fn run_rank(matches: &ArgMatches) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Does `select`.
+/// Runs `select`.
 ///
 /// # Errors
 /// No probe, or wrong options.
@@ -146,7 +146,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     }
 }
 
-/// The kept probes, with only the hosts of the inventory in the latest, and the inventory.
+/// Loads the saved probes and the inventory. In the latest probe, hosts outside the inventory are marked as failed.
 fn probes(matches: &ArgMatches) -> Result<(Vec<Probe>, Inventory)> {
     let inventory = Inventory::from_matches(matches)?;
     let directory = inventory::local_dir(matches);
@@ -159,8 +159,7 @@ fn probes(matches: &ArgMatches) -> Result<(Vec<Probe>, Inventory)> {
     unprobed.for_each(|host| eprintln!("{}: not in the latest probe", host.name));
     let mut probes = probes;
     if let Some(latest) = probes.last_mut() {
-        // Indices stand for places in the list. So a host that is no longer in the inventory stays, as one that is not
-        // there.
+        // Links refer to hosts by index, so a host outside the inventory is marked as failed rather than removed.
         for host in latest.hosts.iter_mut().filter(|host| inventory.host(&host.name).is_none()) {
             host.report = None;
             host.failure = Some("is not in the inventory, or is excluded by --only".to_owned());
@@ -200,7 +199,7 @@ fn head(probes: &[Probe]) -> String {
     )
 }
 
-/// Hosts in the order of their mean cost to the others that can be taken.
+/// Lists the eligible hosts by their median cost to each other, and then the ineligible ones with the reason.
 fn ranking(field: &Field, faults: &[Option<String>]) -> String {
     let able: Vec<usize> = (0..faults.len()).filter(|at| faults[*at].is_none()).collect();
     let cost = |at: usize| {

@@ -1,25 +1,25 @@
-//! Which hosts cannot be chosen at all, and why: limits on single hosts, and UDP that does not get both ways.
+//! Excludes hosts from selection if they violate a limit or lack two-way UDP with the others.
 
 use super::candidate::{Candidate, Field};
 
 /// What a host must have.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Limits {
-    /// Processors at least.
+    /// The minimum number of CPU cores.
     pub cores_min: usize,
-    /// One-minute load average for each processor, at most.
+    /// The maximum one-minute load average per core.
     pub load_per_core_max: f64,
-    /// Memory that can be had, in MiB, at least.
+    /// The minimum available memory.
     pub memory_free_mib_min: u64,
-    /// Free disk in MiB, at least.
+    /// The minimum free disk space.
     pub disk_free_mib_min: u64,
-    /// Share of lost small round trips over all its pairs (median), at most.
+    /// The maximum round-trip loss of small packets, as the median over the host's peers.
     pub loss_max: f64,
-    /// Share of earlier probes without it, at most.
+    /// The maximum age-weighted share of earlier probes that the host missed.
     pub absent_max: f64,
 }
 
-/// Earlier probes that a judgement on absence takes at least: one bad hour is none.
+/// `absent_max` applies only with at least this many earlier probes, so that one bad hour does not exclude a host.
 const PROBES_MIN: usize = 3;
 
 impl Default for Limits {
@@ -84,8 +84,8 @@ fn fault_of_one(host: &Candidate, limits: &Limits) -> Option<String> {
     })
 }
 
-/// As long as some pair does not reach each other, the host that fails with most of the others is left out: one host
-/// behind a firewall does not condemn those that cannot reach it.
+/// Repeatedly excludes the host with the most unreachable peers, until all others reach each other. One firewalled host
+/// thus does not disqualify its peers.
 fn leave_out_unreachable(field: &Field, faults: &mut [Option<String>]) {
     loop {
         let rest = left(faults);

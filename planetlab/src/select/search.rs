@@ -11,21 +11,21 @@ use std::collections::BTreeMap;
 
 use super::candidate::Field;
 
-/// Starts of the greedy search at most: with more hosts, evenly spaced ones.
+/// The maximum number of starting hosts for the greedy search. With more hosts, evenly spaced ones are used.
 const STARTS_MAX: usize = 64;
-/// Rounds of exchanges for each start at most.
+/// The maximum number of swaps after each greedy start.
 const SWAPS_MAX: usize = 200;
-/// Costs closer than this are the same: probes repeat no better.
+/// Scores are rounded to this step for comparison, because probes are no more repeatable.
 const SAME_MS: f64 = 0.1;
 
-/// What the cluster must be like.
+/// The constraints on the cluster to select.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Wish {
-    /// Hosts.
+    /// The number of hosts.
     pub count: usize,
-    /// Hosts of each region named; the others, if any are wanted, come from anywhere else.
+    /// The exact number of hosts for some regions. The remaining hosts come from other regions.
     pub mix: BTreeMap<String, usize>,
-    /// Whether a site may have more than one.
+    /// Whether several hosts may share a site.
     pub shares_sites: bool,
 }
 
@@ -41,7 +41,7 @@ pub struct Score {
 }
 
 impl Score {
-    /// Of these hosts of the field.
+    /// Scores the cluster of the `chosen` hosts.
     pub fn of(field: &Field, chosen: &[usize]) -> Self {
         let mut score = Self { pair_ms: 0.0, node_ms: 0.0, mean_ms: 0.0 };
         if chosen.len() < 2 {
@@ -61,7 +61,7 @@ impl Score {
         score
     }
 
-    /// Which of two is better. Rounded first: "about the same" would not be transitive.
+    /// Orders scores, better first. They are rounded, because comparing with a tolerance would not be transitive.
     pub fn compare(&self, other: &Self) -> Ordering {
         let steps =
             |score: &Self| [score.pair_ms, score.node_ms, score.mean_ms].map(|ms| (ms / SAME_MS).round());

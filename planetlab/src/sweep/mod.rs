@@ -21,7 +21,7 @@ const PLAN: &str = include_str!("plan.toml");
 pub const HOSTS_FIRST: usize = 3;
 const CLIENTS_MAX: i64 = 1_024;
 
-/// Describes `sweep`.
+/// Defines the `sweep` subcommand.
 pub fn command() -> Command {
     Command::new("sweep")
         .about("Run a plan on new clusters of several sizes, to chart throughput by host count; stop the nodes first")
@@ -47,7 +47,7 @@ pub fn command() -> Command {
         .arg(force())
 }
 
-/// Does `sweep`. The status is 1 if any size failed.
+/// Runs `sweep`. The status is 1 if any size failed.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let campaign = Campaign::from_matches(matches)?;
     ensure!(campaign.is_whole, "a sweep needs the address of every host; select hosts with --only");
@@ -81,13 +81,13 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     Ok(ExitCode::from(u8::from(passed < sizes.len())))
 }
 
-/// `None` if the user has named another plan.
+/// The default plan's text for `size` hosts, or `None` if the user has named another plan.
 fn default_plan(matches: &ArgMatches, size: usize) -> Option<String> {
     let clients = size * usize::from(*matches.get_one::<u16>("clients")?);
     (matches.get_one::<String>("plan")? == PLAN_NAME).then(|| PLAN.replace("CLIENTS", &clients.to_string()))
 }
 
-/// At least two, ascending.
+/// The cluster sizes to test: at least two, in ascending order.
 fn sizes(matches: &ArgMatches, hosts: usize) -> Result<Vec<usize>> {
     let first = if HOSTS_FIRST < hosts { HOSTS_FIRST } else { 1 };
     let sizes: BTreeSet<usize> = match matches.get_many("hosts") {

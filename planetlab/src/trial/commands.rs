@@ -24,7 +24,7 @@ pub struct Commands<'a> {
 }
 
 impl<'a> Commands<'a> {
-    /// The trial's inventory must exist.
+    /// Creates the log directory and reads the trial's inventory, which must exist.
     pub fn new(trial: &'a Trial, world: World) -> Result<Self> {
         let logs = trial.dir.join("steps");
         fs::create_dir_all(&logs)?;

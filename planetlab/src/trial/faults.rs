@@ -18,18 +18,18 @@ use crate::latency::record::LARGE_BYTES;
 const PLAN: &str = include_str!("plans/fault.toml");
 /// The step of [`PLAN`] that the fault falls into.
 const LOAD_STEP: &str = "through the fault";
-/// The undisturbed load that a chart begins with.
+/// How long the load runs before the fault, to give the chart a baseline.
 const LEAD: Duration = Duration::from_secs(10);
-/// The precision of a fault's place in its chart.
+/// The polling interval for the start of the load, and thus the precision of the fault's time in its chart.
 const POLL: Duration = Duration::from_millis(100);
-/// What the bad node's links do.
+/// The link settings of [`Fault::bad_node`].
 const BAD_LINKS: &str = "loss=20% jitter=100ms";
 /// Each host's bandwidth during [`Fault::burst`].
 pub const RATE_LIMIT: &str = "up=10Mbit down=10Mbit";
 
 /// A fault and the load around it.
 pub struct Fault {
-    /// What happens, for people.
+    /// The fault's description in the output and the report.
     pub name: String,
     plan: &'static str,
     load_seconds: u32,
@@ -41,7 +41,7 @@ pub struct Fault {
 enum Action {
     /// Two commands of the emulator, and the seconds between them.
     Network { begin: String, seconds: u64, end: &'static str },
-    /// The victim stores this. The cluster may shed such writes.
+    /// The victim's host writes this data set. The cluster may shed such writes.
     Burst(Dataset),
 }
 
@@ -107,7 +107,8 @@ impl Fault {
         ran.and(noted)
     }
 
-    /// `run_seconds` is what the run's clock reads now.
+    /// Waits for [`LEAD`], injects the fault, and returns its chart event. `run_seconds` is the run's elapsed time at
+    /// the call.
     fn inject(&self, commands: &Commands, run_seconds: f64) -> Result<Event> {
         thread::sleep(LEAD);
         let began = Instant::now();
@@ -137,7 +138,7 @@ impl Fault {
     }
 }
 
-/// Waits until the run after `previous` begins its load, and returns its ID and its clock.
+/// Waits until the run after `previous` begins its load. Returns its ID and its elapsed seconds.
 fn wait_for_load(
     commands: &Commands,
     from: &Node,
@@ -160,7 +161,7 @@ fn load_start(progress: &str) -> Option<f64> {
     progress.lines().find(|line| line.contains(LOAD_STEP))?.split_whitespace().next()?.parse().ok()
 }
 
-/// The area with the fewest nodes, of those with several if there are any. Most nodes must stay together.
+/// The smallest area that has a minority of the nodes, preferring areas with more than one.
 fn area_to_cut(nodes: &[Node]) -> Option<String> {
     let count = |area: &str| nodes.iter().filter(|node| node.area == area).count();
     let areas = nodes.iter().map(|node| node.area.clone()).filter(|area| !area.is_empty());

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use crate::remote::quoted;
 
-/// Those with the least common syntax come first, so that a small trial has them too.
+/// The login shells to test. The least POSIX-like come first, so that a small trial covers them too.
 const SHELLS: [&str; 5] = ["tcsh", "fish", "zsh", "bash", "sh"];
 
-/// What runs before the shell.
+/// Simulated start-up files, which run before the login shell.
 const START_UPS: [&str; 4] = [
     r"printf 'Welcome!\nNo mail \377'; echo 'stty: not a terminal' >&2; trap 'echo Goodbye' EXIT",
     "cd /; umask 077; export PATH=/nonexistent CDPATH=.:/ TAR_OPTIONS=--to-stdout",
@@ -19,7 +19,7 @@ const START_UPS: [&str; 4] = [
 pub struct Logins(Vec<PathBuf>);
 
 impl Logins {
-    /// `sh` is always among them.
+    /// Finds the installed shells, which always include `sh`.
     pub fn installed() -> Self {
         let find = |shell: &&str| {
             ["/bin", "/usr/bin", "/usr/local/bin"]
@@ -36,7 +36,7 @@ impl Logins {
         format!("{}\n{shell} -c \"$SSH_ORIGINAL_COMMAND\"\n", START_UPS[host % START_UPS.len()])
     }
 
-    /// Names the shells that so many hosts use, and those that are missing.
+    /// Lists the shells that a trial of `hosts` hosts uses, and those that are not installed.
     pub fn summary(&self, hosts: usize) -> String {
         let (mut used, missing): (Vec<&str>, Vec<&str>) =
             SHELLS.iter().partition(|shell| self.0.iter().any(|path| path.ends_with(shell)));

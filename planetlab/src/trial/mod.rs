@@ -1,4 +1,4 @@
-//! `violet-testbed trial`: the whole testbed as one run on one machine, from an empty directory to nothing left behind.
+//! `violet-testbed trial`: an end-to-end test of the whole testbed on one machine, from deployment to cleanup.
 //!
 //! It emulates 15 nodes in 15 places, starts an sshd in each of their namespaces, and then does what a user with real
 //! hosts would do, with the same commands: probe, deploy, start, check, load, measure latency and traffic, inject
@@ -23,12 +23,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Places of the shipped trial, far apart from one another and on all continents that the tables have.
+/// The default number of hosts. Their sites are far apart, and cover all continents in the RTT tables.
 const NODES_DEFAULT: &str = "15";
 /// The port of every node.
 const NODE_PORT: u16 = 4410;
 
-/// Describes the sub-command.
+/// Defines the subcommand and its arguments.
 #[must_use]
 pub fn command() -> Command {
     let path = |name: &'static str, help: &'static str| {
@@ -54,7 +54,7 @@ pub fn command() -> Command {
         ))
 }
 
-/// What a trial is made of.
+/// The options of a trial.
 #[derive(Clone, Debug)]
 struct Trial {
     binaries: PathBuf,
@@ -65,7 +65,7 @@ struct Trial {
     nodes: u32,
     seconds: u32,
     is_strict: bool,
-    /// What to do instead of the steps; nothing for those.
+    /// The user's command to run instead of the trial's steps; empty if there is none.
     words: Vec<String>,
 }
 
@@ -104,7 +104,7 @@ impl Trial {
         self.dir.join("inventory.toml")
     }
 
-    /// All hosts share one file system, so each has a directory.
+    /// A host's deployment directory. Each needs its own, because all share one file system.
     fn host_dir(&self, node: &Node) -> PathBuf {
         self.dir.join("hosts").join(&node.name)
     }
@@ -149,8 +149,8 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     }
 }
 
-/// What is there yet of a run that has ended: its namespaces by name, and processes whose working directory or program
-/// is below the trial's directory.
+/// Lists what a finished trial has leaked: its namespaces, and processes whose working directory or executable is below
+/// its directory.
 fn left_behind(trial: &Trial) -> Vec<String> {
     let names = fs::read_to_string(trial.dir.join("namespaces.txt")).unwrap_or_default();
     let namespaces = names.lines().filter(|name| Path::new("/run/netns").join(name).exists());
@@ -167,14 +167,14 @@ fn left_behind(trial: &Trial) -> Vec<String> {
     left
 }
 
-/// The emulator's own description of the world that it has made.
+/// The emulated network, as read from `emulator.json`.
 #[derive(Clone, Debug)]
 struct World {
     nodes: Vec<Node>,
     control: PathBuf,
 }
 
-/// A place in it.
+/// An emulated host.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Node {
     name: String,
@@ -185,7 +185,7 @@ struct Node {
 }
 
 impl Node {
-    /// In a network without sites, each host counts as one.
+    /// The host's site. In a network without sites, each host is its own.
     fn site_or_name(&self) -> &str {
         if self.site.is_empty() { &self.name } else { &self.site }
     }

@@ -1,9 +1,8 @@
 //! One sshd in each emulated host's namespace, with keys of its own, for as long as the trial lasts.
 //!
-//! They have no PAM, listen on their node's address only and take one key, which is made for the trial. Their home
-//! directory is empty: otherwise all hosts at once would run the start-up files of this machine's login shell, on the
-//! processors of one. Sessions outlive the sshd that made them, so at the end whatever still runs in the namespaces is
-//! the emulator's to end.
+//! Each sshd runs without PAM, listens only on its node's address, and accepts only the key generated for the trial.
+//! The home directory is empty, so that the hosts do not all run this machine's shell start-up files on its few CPUs.
+//! Sessions outlive their sshd, so the emulator terminates whatever remains in the namespaces.
 
 use super::Node;
 use super::logins::Logins;
@@ -16,16 +15,16 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long all of them together may take to listen.
+/// The total timeout for all sshd processes to start listening.
 const START_MAX: Duration = Duration::from_secs(30);
 
 /// The servers; they end when this is dropped.
 #[derive(Debug)]
 pub struct Servers {
     children: Vec<Child>,
-    /// The client's key, which all of them take.
+    /// The private client key that all servers accept.
     pub identity: PathBuf,
-    /// Their host keys, in the form of ssh's own list.
+    /// A `known_hosts` file with the servers' host keys.
     pub known_hosts: PathBuf,
 }
 
@@ -37,7 +36,7 @@ pub fn program() -> Result<PathBuf> {
 }
 
 impl Servers {
-    /// Starts one in each namespace and waits until all of them accept connections.
+    /// Starts an sshd in each node's namespace, and waits until all accept connections.
     pub fn start(dir: &Path, nodes: &[Node], logins: Option<&Logins>) -> Result<Self> {
         let program = program()?;
         let dir = dir.join("sshd");

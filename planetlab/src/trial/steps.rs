@@ -1,7 +1,7 @@
 //! What the trial does inside the emulated world, step by step.
 //!
-//! A step that fails does not keep later ones from their turn, except that nothing follows when the nodes could not be
-//! started. After every load, the traffic between sites must return to idle.
+//! Later steps still run after a failure, unless the nodes could not be started. After every load, the traffic between
+//! sites must return to idle.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,14 +24,15 @@ use crate::latency::dataset::{Dataset, ensure_none};
 use crate::memory;
 use crate::sweep::HOSTS_FIRST;
 
-/// What the graders look at first. All stages, in both formats, would take half an hour at these distances.
+/// The basic conformance stages, which the course's graders check first. All stages in both formats would take half an
+/// hour at WAN RTTs.
 const STAGES: &str =
     "alive,reply-form,basics-first,basics-random,overwrite,remove,invalid-command,at-most-once";
 
 /// The inventory's settings for `--strict`. All hosts share one disk, so fsyncs would hide the network's latency.
 const STRICT_SETTINGS: &str =
     "\n[node.settings]\nconsistency = \"strict\"\ndurability = \"buffered\"\ndata = \"strict-data\"\n";
-/// Where that puts the log, below a host's directory.
+/// The data directory that [`STRICT_SETTINGS`] sets, relative to a host's directory.
 const STRICT_DATA: &str = "node/strict-data";
 
 /// The commands of a trial and what came of them.
@@ -46,7 +47,7 @@ pub fn run(trial: &Trial) -> Result<ExitCode> {
     let names: String = world.nodes.iter().map(|node| node.namespace.clone() + "\n").collect();
     fs::write(trial.dir.join("namespaces.txt"), names)?;
     let began = Instant::now();
-    // A user's command may run scp, which a greeting breaks.
+    // A user's command gets no simulated start-up files, because their output would break scp.
     let logins = trial.words.is_empty().then(Logins::installed);
     let servers = Servers::start(&trial.dir, &world.nodes, logins.as_ref())?;
     println!("✓ {} hosts accept ssh ({:.1} s)", world.nodes.len(), began.elapsed().as_secs_f64());
@@ -81,8 +82,8 @@ pub fn run(trial: &Trial) -> Result<ExitCode> {
     }
 }
 
-/// The inventory that a user would have written for these hosts. What never leaves this machine needs no key exchange
-/// that withstands quantum computers, which takes several times as long.
+/// Renders the inventory of the emulated hosts. It selects Curve25519, because post-quantum key exchange takes several
+/// times as long and the traffic never leaves this machine.
 fn inventory_of(trial: &Trial, world: &World, servers: &Servers) -> String {
     let mut text = format!(
         "[defaults]\nidentity = \"{}\"\nssh_options = [\"UserKnownHostsFile={}\", \"StrictHostKeyChecking=yes\", \
@@ -106,7 +107,7 @@ fn host_of(dir: &Path, node: &Node) -> String {
         "\n[[host]]\nname = \"{name}\"\nhost = \"{address}\"\nnode_address = \"{address}\"\ndir = \"{}\"\n",
         dir.display()
     );
-    // Networks such as one room have no places.
+    // Presets such as `lan` have no sites or regions.
     for (key, value) in [("site", site), ("region", area)].into_iter().filter(|(_, value)| !value.is_empty())
     {
         let _ = writeln!(text, "{key} = \"{value}\"");
@@ -122,7 +123,7 @@ impl Steps<'_> {
         self.testbed("deploy", &["deploy", "--binaries", &binaries]);
         self.testbed("deploy again, unchanged", &["deploy", "--binaries", &binaries]);
         self.testbed("probe", &["probe", "--seconds", "3"]);
-        // All hosts are one machine, which is busy with all of them.
+        // The resource limits are relaxed, because all hosts share one busy machine.
         let most = (trial.nodes / 2).max(1).to_string();
         self.testbed(
             "select",
@@ -145,7 +146,7 @@ impl Steps<'_> {
         self.journal.failed
     }
 
-    /// Three sizes with a light load, because all hosts share this machine's cores.
+    /// Sweeps up to three cluster sizes. The load is light, because all hosts share this machine's cores.
     fn sweep(&mut self) {
         let all = self.commands.world.nodes.len();
         if all <= HOSTS_FIRST {

@@ -12,13 +12,13 @@ use crate::journal::Drain;
 
 /// The idle rate is the mean over this time, which spans several rounds of gossip and anti-entropy.
 const BASELINE: Duration = Duration::from_secs(10);
-/// The cluster is idle once its mean rate over this many seconds is low enough.
+/// The length of the sliding window whose mean traffic decides whether the cluster is idle.
 const WINDOW_SECONDS: usize = 5;
-/// Low enough is this multiple of the idle rate, plus [`SLACK_RATE`].
+/// The cluster counts as idle up to this multiple of its baseline rate, plus [`SLACK_RATE`].
 const IDLE_TIMES: f64 = 2.0;
-/// Bytes per second that keep a few packets from failing a nearly silent cluster.
+/// The extra bytes per second that count as idle, so that a few packets do not fail a nearly silent cluster.
 const SLACK_RATE: f64 = 10_000.0;
-/// Time for hinted handoff and repair after a fault.
+/// The timeout for traffic to return to idle. It allows for hinted handoff and repair after a fault.
 pub const DRAIN_SECONDS_MAX: usize = 90;
 
 /// The bytes sent between sites up to a moment, including those that the network dropped.
@@ -29,7 +29,7 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Asks the emulator.
+    /// Reads the emulator's current byte counters.
     pub fn take(world: &World) -> Result<Self> {
         let bytes = wan_bytes(&world.nodes, &control::ask(&world.control, "show")?);
         Ok(Self { at: Instant::now(), bytes: bytes.context("the emulator reports no bytes per link")? })
@@ -82,7 +82,8 @@ fn watch(
     }
 }
 
-/// The operator's SSH sessions do not count, because they come from a client endpoint.
+/// Sums the bytes between nodes of different sites in the emulator's `show` reply. This excludes the operator's SSH
+/// sessions, which come from a client endpoint.
 fn wan_bytes(nodes: &[Node], shown: &Value) -> Option<u64> {
     let site = |name: &Value| nodes.iter().find(|node| *name == node.name).map(Node::site_or_name);
     let is_wan =

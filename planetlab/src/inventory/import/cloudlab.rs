@@ -9,19 +9,19 @@ use std::collections::BTreeMap;
 
 type Attributes = BTreeMap<String, String>;
 
-/// The hosts of a manifest, with the login of `user` where there are several; `notes` gets where it has none.
+/// Parses a manifest's hosts, preferring the login of `user`. Hosts with an ambiguous login are reported in `notes`.
 pub fn machines(text: &str, user: Option<&str>, notes: &mut Vec<String>) -> Result<Vec<Machine>> {
     if !text.contains("<rspec") && !text.contains(":rspec") {
         bail!("not a manifest: no <rspec> element found");
     }
     let mut nodes: Vec<(Attributes, Vec<Attributes>)> = Vec::new();
-    // What follows a comment's end is not part of it.
+    // Skip XML comments.
     let mut parts = text.split("<!--");
     let before = parts.next().into_iter();
     let parts = before.chain(parts.filter_map(|part| Some(part.split_once("-->")?.1)));
     for tag in parts.flat_map(|part| part.split('<').skip(1)) {
         let (element, attributes) = tag.split_once(char::is_whitespace).unwrap_or((tag, ""));
-        // The closing tag is "/node".
+        // Ignore any namespace prefix. The closing tag "/node" does not match.
         match element.rsplit(':').next().unwrap_or(element) {
             "node" => nodes.push((attributes_of(attributes), Vec::new())),
             "login" => {
@@ -32,7 +32,7 @@ pub fn machines(text: &str, user: Option<&str>, notes: &mut Vec<String>) -> Resu
             _ => {}
         }
     }
-    // Names of nodes by the users of whom none is known to be the right one.
+    // The nodes with an ambiguous login, keyed by their list of candidate users.
     let mut unclear = BTreeMap::new();
     let machines =
         nodes.iter().filter_map(|(node, logins)| machine(node, logins, user, &mut unclear)).collect();
@@ -42,7 +42,7 @@ pub fn machines(text: &str, user: Option<&str>, notes: &mut Vec<String>) -> Resu
     Ok(machines)
 }
 
-/// A node without a name is not one that could be logged in to.
+/// Converts a `<node>` element to a host. Returns `None` if it has no `client_id`.
 fn machine(
     node: &Attributes,
     logins: &[Attributes],
@@ -57,7 +57,7 @@ fn machine(
     let mut users: Vec<&str> =
         logins.iter().filter_map(|login| Some(login.get("username")?.as_str())).collect();
     users.dedup();
-    // Whoever is the first may be anybody of the project.
+    // The first of several logins may belong to any project member, so it is not a safe default.
     if of_user.is_some() || users.len() < 2 {
         host.user = login.get("username").cloned();
     } else {

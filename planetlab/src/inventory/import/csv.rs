@@ -1,17 +1,17 @@
-//! Hosts from a table, as people type it and as spreadsheets write it.
+//! Imports hosts from a CSV file, whether typed or exported from a spreadsheet.
 //!
-//! The columns are an inventory's keys. The header says what separates them, and may stand below a title.
+//! The columns are inventory keys. The separator is detected from the header, which may follow title lines.
 
 use super::Machine;
 use crate::inventory::Host;
 use anyhow::{Context, Result, anyhow, bail};
 use std::net::IpAddr;
 
-/// Spreadsheets separate by ';' where the comma is in numbers.
+/// The separators to try. Spreadsheets use ';' in locales with a decimal comma.
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Columns that a header must have.
 const NEEDED: [&str; 2] = ["name", "host"];
-/// What people and programs write for what is not known, in small letters.
+/// Lowercase cell values that mean "unknown".
 const NOTHING: [&str; 5] = ["", "-", "n/a", "nan", "null"];
 
 /// A row that is not empty.
@@ -21,10 +21,10 @@ struct Row {
     cells: Vec<String>,
 }
 
-/// The hosts of a table; `notes` gets what is left out.
+/// Parses the hosts of a CSV file. Ignored lines and columns are reported in `notes`.
 pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    // One table at a time: a file may be long.
+    // Keep the rows of only one candidate separator in memory, because the file may be large.
     let found = SEPARATORS.iter().find_map(|separator| {
         let rows = rows(&text, *separator).ok()?;
         let at = rows.iter().position(|row| NEEDED.iter().all(|column| has(row, column)))?;
@@ -32,7 +32,7 @@ pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>> {
     });
     let Some((rows, at)) = found else { return without_header(&text) };
     let header = &rows[at];
-    // By 'sep=;' a file tells a spreadsheet what its separator is.
+    // A line such as 'sep=;' only declares the separator for spreadsheets, so it needs no note.
     if rows[..at].iter().any(|row| !row.cells[0].starts_with("sep=")) {
         notes.push(format!("line {}: ignored the lines above this header", header.line));
     }
@@ -62,7 +62,8 @@ fn has(row: &Row, column: &str) -> bool {
     row.cells.iter().any(|cell| key_of(cell) == column)
 }
 
-/// An empty file has no hosts; in another the line that is most like a header lacks something.
+/// Handles a file without a valid header. An empty file has no hosts; otherwise the error names a column that the most
+/// header-like line lacks.
 fn without_header(text: &str) -> Result<Vec<Machine>> {
     let mut nearest = None;
     for separator in SEPARATORS {
@@ -78,12 +79,12 @@ fn without_header(text: &str) -> Result<Vec<Machine>> {
     })
 }
 
-/// `SSH port` is `ssh_port`.
+/// Normalizes a header cell to an inventory key: `SSH port` becomes `ssh_port`.
 fn key_of(cell: &str) -> String {
     cell.to_lowercase().replace([' ', '-'], "_")
 }
 
-/// Quotes hold separators and line ends together; two quotes within are one.
+/// Splits CSV text into non-empty rows. A quoted cell may contain separators, newlines, and `""` for a literal quote.
 fn rows(text: &str, separator: char) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     let (mut line, mut row) = (1, Row { line: 1, cells: vec![String::new()] });
@@ -139,8 +140,7 @@ fn is_key(name: &str) -> bool {
     !matches!(set(&mut Host::new("", ""), name, ""), Ok(false))
 }
 
-/// A whole number as people type it. Some programs write a column of numbers with gaps with decimals, spreadsheets a narrow
-/// one as 1.6E+04.
+/// Normalizes an integer cell. Some programs write `22.0` in columns with gaps, and spreadsheets `1.6E+04` in narrow ones.
 fn plain_number(cell: &str) -> String {
     let digits = cell.strip_suffix(".0").or_else(|| cell.strip_suffix(",0")).unwrap_or(cell);
     let scientific = || digits.contains(['e', 'E']).then(|| digits.parse::<f64>().ok())?;
@@ -163,7 +163,7 @@ fn set(host: &mut Host, key: &str, cell: &str) -> Result<bool> {
     };
     match key {
         "name" => cell.clone_into(&mut host.name),
-        // As people type it for ssh.
+        // Accept `user@host`, as ssh does.
         "host" => match cell.split_once('@') {
             Some((user, address)) => {
                 host.user.get_or_insert_with(|| user.to_owned());

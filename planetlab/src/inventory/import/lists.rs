@@ -1,11 +1,11 @@
-//! Hosts from what is a list of machines in JSON: Kubernetes' nodes, FABRIC's, and the emulator's.
+//! Imports hosts from the JSON node lists of Kubernetes, FABRIC and the emulator.
 
 use super::{Machine, site_in, text_at};
 use crate::inventory::{Host, NODE_PORT_DEFAULT};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The nodes of `kubectl get nodes -o json`; `notes` gets what else is in there.
+/// Converts the nodes of `kubectl get nodes -o json`. Items of other kinds are reported in `notes`.
 pub fn kubectl(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
     let single = std::slice::from_ref(value);
     let items = value.get("items").and_then(Value::as_array).map_or(single, Vec::as_slice);
@@ -81,7 +81,7 @@ fn number_of(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.trim().parse().ok())
 }
 
-/// The emulator's own record: its nodes have addresses and sites; an sshd in each namespace listens on port 22.
+/// Converts the nodes of `emulator.json`. Each namespace is expected to run sshd on port 22.
 pub fn emulator(value: &Value) -> Vec<Machine> {
     let nodes = value.get("nodes").and_then(Value::as_array).cloned().unwrap_or_default();
     let host = |node: &Value| {

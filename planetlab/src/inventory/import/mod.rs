@@ -1,4 +1,4 @@
-//! Importers: what other tools know about hosts, as hosts of an inventory.
+//! Importers that convert other tools' host lists to inventory hosts.
 //!
 //! Each takes the text that its tool prints and keeps what an inventory has a place for. They are lenient about what
 //! else is in there, because the tools change, and strict about finding hosts at all: a file without any is an error
@@ -15,21 +15,21 @@ use anyhow::{Result, anyhow};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 
-/// What can be imported.
+/// The supported input formats.
 pub const KINDS: [&str; 6] = ["csv", "terraform", "cloudlab", "kubectl", "fablib", "emulator"];
-/// The same, for `--help`.
+/// The `--help` text that describes the [`KINDS`].
 pub const HELP: &str = "csv: a header with the inventory's keys, at least name and host; terraform: 'terraform show -json', \
      a state file or 'terraform output -json'; cloudlab: the manifest (XML); kubectl: 'kubectl get nodes -o json'; fablib: list_nodes(output=\"json\"); \
      emulator: emulator.json of 'violet-testbed emulate'.";
 
-/// What a file holds.
+/// The result of an import.
 #[derive(Debug, Default)]
 pub struct Imported {
     /// The hosts.
     pub hosts: Vec<Host>,
     /// Names of machines that have no address at which they could be reached from outside.
     pub unreachable: Vec<String>,
-    /// What else was left out, or guessed; a line each.
+    /// Warnings about other skipped or guessed values, one line each.
     pub notes: Vec<String>,
 }
 
@@ -39,9 +39,9 @@ type Machine = Result<Host, String>;
 /// Reads hosts from the text of one of the [`KINDS`]. Where a host has logins of several users, that of `user` is taken.
 ///
 /// # Errors
-/// One line without the file's name: a wrong value and its place.
+/// The input is invalid. The message gives the value and its location, but not the file's name.
 pub fn import(kind: &str, text: &str, user: Option<&str>) -> Result<Imported> {
-    // A file that was joined from several may begin with more marks of its byte order than the one that reading takes.
+    // A concatenated file may start with several byte order marks, and reading it strips only one.
     let text = text.trim_start_matches('\u{feff}');
     let mut notes = Vec::new();
     let machines = match kind {
@@ -60,13 +60,14 @@ pub fn import(kind: &str, text: &str, user: Option<&str>) -> Result<Imported> {
         }
     };
     let mut imported = Imported::default();
-    // With the last number that was put behind each.
+    // The names in use, each with the last suffix that was given to a duplicate.
     let mut names: HashMap<String, usize> = HashMap::new();
     for machine in machines {
         match machine {
             Ok(host) => {
                 let mut fitted = fitted(&host, &mut notes);
-                // Other tools give several machines one name. In a table that is a slip of its writer's.
+                // Other tools allow duplicate names, which get a suffix. In CSV they are a mistake, and are left for
+                // validation to report.
                 let is_slip = kind == "csv" && fitted.name == host.name;
                 while let Some(last) = names.get_mut(&fitted.name).filter(|_| !is_slip) {
                     *last += 1;
@@ -96,7 +97,7 @@ pub fn wanted(kind: &str) -> String {
     format!("{what}; expected {}", source(kind))
 }
 
-/// Where such a file comes from.
+/// Describes the expected input of a format, for error messages.
 fn source(kind: &str) -> &'static str {
     match kind {
         "cloudlab" => "the manifest of an experiment that is ready",
@@ -107,7 +108,7 @@ fn source(kind: &str) -> &'static str {
     }
 }
 
-/// The host with name and site as an inventory takes them; `notes` gets what that changed.
+/// Returns the host with a name and site that are valid in an inventory. Changes are reported in `notes`.
 fn fitted(host: &Host, notes: &mut Vec<String>) -> Host {
     let name = name_of(&host.name, &host.host);
     let site = host.site.as_deref().map(site_of);
@@ -120,8 +121,8 @@ fn fitted(host: &Host, notes: &mut Vec<String>) -> Host {
     Host { name, site, ..host.clone() }
 }
 
-/// Characters that a name may not have become '-'. If that takes most of its letters, as of a name that is not in Latin
-/// ones, the host's address is its name.
+/// Replaces invalid characters in a host name by '-'. Uses the address instead if nothing remains, or if most letters
+/// are not ASCII.
 fn name_of(name: &str, address: &str) -> String {
     let plain = |text: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
@@ -135,7 +136,7 @@ fn name_of(name: &str, address: &str) -> String {
     if short.is_empty() || kept.len() < lost.len() { plain(address) } else { short }
 }
 
-/// Providers call zones 1, 2 and 3, or nova, in every region.
+/// The site name of a zone. It includes the region, because providers reuse zone names such as 1 or nova across regions.
 fn site_in(region: Option<&str>, zone: &str) -> String {
     match region {
         Some(region) if !zone.contains(region) => format!("{region}-{zone}"),
@@ -143,7 +144,7 @@ fn site_in(region: Option<&str>, zone: &str) -> String {
     }
 }
 
-/// The first text that is not empty.
+/// The first non-empty string at any of the JSON pointers `keys`.
 fn text_at<'a>(value: &'a Value, keys: &[&str]) -> Option<&'a str> {
     let texts = keys.iter().filter_map(|key| value.pointer(key)?.as_str());
     texts.into_iter().find(|text| !text.is_empty())

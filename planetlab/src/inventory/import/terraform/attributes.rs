@@ -1,4 +1,4 @@
-//! A machine by its attributes, which every provider calls otherwise.
+//! Extracts a host from a Terraform resource's attributes, whose names differ between providers.
 
 use super::super::{Machine, site_in, text_at};
 use crate::inventory::Host;
@@ -32,10 +32,10 @@ pub const ADDRESSES: [&str; 24] = [
     "network_interface/ipv6_access_config/external_ipv6",
     "network/fixed_ip_v6",
 ];
-/// Attributes for a machine's own address where the one above is translated to it.
+/// The attributes that hold a machine's private address behind NAT.
 pub const OWN_ADDRESSES: [&str; 3] = ["private_ip", "private_ip_address", "network/fixed_ip_v4"];
 
-/// All texts at a path of keys; in a list, those of each entry.
+/// All non-empty strings at a '/'-separated key path. Arrays on the path are flattened.
 pub fn texts<'a>(value: &'a Value, path: &str) -> Vec<&'a str> {
     let (key, rest) = path.split_once('/').unwrap_or((path, ""));
     match value {
@@ -48,7 +48,8 @@ pub fn texts<'a>(value: &'a Value, path: &str) -> Vec<&'a str> {
     }
 }
 
-/// An address, also as `[2001:db8::1]` or `2001:db8::1/128`; other lengths are networks. Loopback is nobody's.
+/// Parses a host address, also written as `[2001:db8::1]` or `2001:db8::1/128`. Rejects network prefixes, loopback and
+/// the unspecified address.
 pub fn address_of(text: &str) -> Option<IpAddr> {
     let text = text.trim_end_matches("/32").trim_end_matches("/128").trim_matches(['[', ']']);
     text.parse().ok().filter(|address: &IpAddr| !address.is_loopback() && !address.is_unspecified())
@@ -58,7 +59,7 @@ pub fn addresses<'a>(attributes: &'a Value, paths: &'a [&str]) -> impl Iterator<
     paths.iter().flat_map(|path| texts(attributes, path)).filter_map(address_of)
 }
 
-/// Only machines of the same network reach it.
+/// Whether an address is private, link-local or in the carrier-grade NAT range.
 pub fn is_private(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
@@ -69,7 +70,7 @@ pub fn is_private(address: &IpAddr) -> bool {
     }
 }
 
-/// The machine's own address, if it is another than that at which it is reached.
+/// The private address to which NAT maps `address`, or `None` if there is no such mapping.
 fn translated_to(attributes: &Value, address: IpAddr) -> Option<IpAddr> {
     let interfaces = attributes.get("network_interface").and_then(Value::as_array);
     let has_it = |interface: &&Value| {
@@ -83,8 +84,7 @@ fn translated_to(attributes: &Value, address: IpAddr) -> Option<IpAddr> {
     own.iter().copied().find(is_same_kind).filter(|_| !own.contains(&address))
 }
 
-/// A machine as its attributes describe it. `name` is for one that has none of its own, and a `floating` address is that
-/// which it was given later.
+/// Converts a resource's attributes to a host. `name` is the fallback name, and `floating` an attached floating IP.
 pub fn machine(kind: &str, name: &str, attributes: &Value, floating: Option<IpAddr>) -> Machine {
     let name =
         text_at(attributes, &["/tags/Name", "/hostname", "/name", "/label", "/display_name"]).unwrap_or(name);
@@ -93,7 +93,7 @@ pub fn machine(kind: &str, name: &str, attributes: &Value, floating: Option<IpAd
     let Some(&address) = outside.or(known.first()) else { return Err(name.to_owned()) };
     let mut host = Host::new(name, &address.to_string());
     host.node_address = Some(address);
-    // Linode's machines have both addresses.
+    // Linode assigns both addresses directly to the machine, without NAT.
     if kind != "linode_instance" {
         host.node_listen = translated_to(attributes, address);
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
-/// Types of resources that are machines. Databases and addresses have names and addresses, too.
+/// The resource types that are machines. A list is needed, because databases and other resources have addresses too.
 const MACHINES: [&str; 42] = [
     "alicloud_instance",
     "aws_instance",
@@ -54,9 +54,9 @@ const MACHINES: [&str; 42] = [
     "vultr_instance",
     "yandex_compute_instance",
 ];
-/// Attributes by which a floating address names its machine.
+/// The attributes by which a floating IP refers to its machine.
 const OWNERS: [&str; 5] = ["instance", "instance_id", "network_interface", "port_id", "fixed_ip"];
-/// The same of a machine.
+/// The attributes of a machine that the values of [`OWNERS`] are matched against.
 const IDENTITIES: [&str; 6] = [
     "id",
     "spot_instance_id",
@@ -69,18 +69,18 @@ const IDENTITIES: [&str; 6] = [
 /// A resource, or one of several that `count` or `for_each` made.
 struct Resource<'a> {
     kind: &'a str,
-    /// What its file calls it, such as `aws_instance.node`.
+    /// The resource's type and name in the configuration, such as `aws_instance.node`.
     label: String,
     /// Name and index, for a machine that has no name of its own.
     name: String,
-    /// Terraform made it, and did not only look it up.
+    /// True for a managed resource, false for a data source.
     is_made: bool,
     attributes: &'a Value,
 }
 
-/// The machines that Terraform made; `notes` gets what else has an address.
+/// The machines that Terraform manages. Skipped resources that might be hosts are reported in `notes`.
 pub fn machines(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
-    // A plan has what will be, too, which has no address yet.
+    // In a plan, use only the prior state, because planned resources have no address yet.
     let value = value.get("prior_state").unwrap_or(value);
     let mut resources = Vec::new();
     collect(value, &mut resources);
@@ -97,7 +97,7 @@ pub fn machines(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
         machine(resource.kind, &resource.name, resource.attributes, floating.copied())
     });
     let machines = distinct(machines.collect(), notes);
-    // The address of a machine is often a resource, too.
+    // A machine's address is often a resource of its own, which needs no warning.
     let mut known: HashSet<IpAddr> =
         made.iter().flat_map(|machine| all_addresses(machine.attributes)).collect();
     known.extend(machines.iter().flatten().filter_map(|host| host.node_address));
@@ -139,7 +139,7 @@ fn collect<'a>(value: &'a Value, found: &mut Vec<Resource<'a>>) {
             let single = std::slice::from_ref(value);
             let instances = object.get("instances").and_then(Value::as_array).map_or(single, Vec::as_slice);
             for instance in instances {
-                // What was replaced and waits for its removal.
+                // Skip deposed instances, which have been replaced and await destruction.
                 let is_old = ["deposed", "deposed_key"].iter().any(|key| instance.get(key).is_some());
                 let attributes = instance.get("attributes").or_else(|| instance.get("values"));
                 let Some(attributes) = attributes.filter(|_| !is_old) else { continue };
@@ -165,7 +165,7 @@ fn all_addresses(value: &Value) -> Vec<IpAddr> {
     }
 }
 
-/// An address that was given to a machine after that was made, by all that names the machine.
+/// If `resource` is a floating IP, pairs each of its references to a machine with its address.
 fn floating<'a>(resource: &Resource<'a>) -> Vec<(&'a str, IpAddr)> {
     let is_floating = ["eip", "floatingip"].iter().any(|word| resource.kind.contains(word));
     let address = addresses(resource.attributes, &["public_ip", "floating_ip", "address"]).next();
@@ -174,7 +174,8 @@ fn floating<'a>(resource: &Resource<'a>) -> Vec<(&'a str, IpAddr)> {
     owners.map(|owner| (owner, address)).collect()
 }
 
-/// The same machine may be there as a request and as what came of it.
+/// Drops hosts with a duplicate address, such as a spot request and its instance. Also notes hosts that have only a
+/// private address.
 fn distinct(machines: Vec<Machine>, notes: &mut Vec<String>) -> Vec<Machine> {
     let mut names: HashMap<String, String> = HashMap::new();
     let is_new = |machine: &Machine| {

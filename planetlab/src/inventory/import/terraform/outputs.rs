@@ -1,11 +1,11 @@
-//! What `terraform output -json` prints: addresses, of whatever it may be.
+//! Imports hosts from `terraform output -json`. Outputs have no resource types, so each address is taken for a host.
 
 use super::super::Machine;
 use super::attributes::{ADDRESSES, OWN_ADDRESSES, address_of, addresses, is_private, machine};
 use crate::inventory::Host;
 use serde_json::Value;
 
-/// There is a value for each name; with a name, Terraform prints the value alone.
+/// Accepts a map of outputs, or the bare value that Terraform prints when one output is named.
 pub fn machines(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
     let outputs = value.pointer("/values/outputs").or_else(|| value.get("outputs")).unwrap_or(value);
     let mut found = Vec::new();
@@ -15,7 +15,7 @@ pub fn machines(value: &Value, notes: &mut Vec<String>) -> Vec<Machine> {
         }
         _ => in_output("node", outputs, &mut found),
     }
-    // Beside those from outside, private ones are the same machines' or no hosts.
+    // If there are public addresses, the private ones probably belong to the same machines, or to no host.
     let is_outside = |machine: &Machine| {
         machine.as_ref().is_ok_and(|host| host.node_address.is_some_and(|address| !is_private(&address)))
     };
