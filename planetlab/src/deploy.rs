@@ -9,7 +9,7 @@
 
 use crate::campaign::runs_script;
 use crate::inventory::{Host, Inventory, args, at_once};
-use crate::remote::{Fleet, HostError, SHORT_DEADLINE, TemporaryDirectory, locked, quoted, tell_failures};
+use crate::remote::{Fleet, HostError, SHORT_DEADLINE, TemporaryDirectory, locked, quoted, print_failures};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use serde_json::Value;
@@ -87,7 +87,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         results.len(),
         begun.elapsed().as_secs_f64(),
     );
-    Ok(ExitCode::from(u8::from(!tell_failures(&results))))
+    Ok(ExitCode::from(u8::from(!print_failures(&results))))
 }
 
 /// Bytes in megabytes.
@@ -253,7 +253,7 @@ fn build() -> Result<()> {
 }
 
 fn deploy(fleet: &Fleet, host: &Host, release: &Release, is_forced: bool) -> Result<Done, HostError> {
-    let found = fleet.run(host, &look_script(host, release), &[], SHORT_DEADLINE)?.text();
+    let found = fleet.run(host, &inspect_script(host, release), &[], SHORT_DEADLINE)?.text();
     let mut lines = found.lines();
     let (state, system) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     if system != format!("Linux {}", release.machine) {
@@ -266,7 +266,7 @@ fn deploy(fleet: &Fleet, host: &Host, release: &Release, is_forced: bool) -> Res
         lines.for_each(|run| eprintln!("{}: {run} is in progress", host.name));
     }
     let script = |unpack: &str| {
-        locked(host, "deploy", is_forced, &format!("{REMOVE_HALF}{unpack}{}", switch_script(release)))
+        locked(host, "deploy", is_forced, &format!("{REMOVE_PARTIAL_UPLOADS}{unpack}{}", switch_script(release)))
     };
     match state {
         "current" => Ok(Done::Unchanged),
@@ -279,10 +279,10 @@ fn deploy(fleet: &Fleet, host: &Host, release: &Release, is_forced: bool) -> Res
 }
 
 /// A shell command that removes partial uploads left by a host crash.
-const REMOVE_HALF: &str = "rm -rf \"$D/releases/.new-\"*\n";
+const REMOVE_PARTIAL_UPLOADS: &str = "rm -rf \"$D/releases/.new-\"*\n";
 
 /// A script that prints the release's state (`absent`, `there` or `current`), `uname -sm`, and the runs in progress.
-fn look_script(host: &Host, release: &Release) -> String {
+fn inspect_script(host: &Host, release: &Release) -> String {
     format!(
         "D={}\nH={}\n{}{}",
         quoted(&host.dir),

@@ -7,7 +7,7 @@
 use crate::inventory::{Host, Inventory, args, at_once, local_dir};
 use crate::memory;
 use crate::nodes::LogLine;
-use crate::remote::{ClockOffset, Fleet, HostError, PerHost, SHORT_DEADLINE, quoted, tell_failures};
+use crate::remote::{ClockOffset, Fleet, HostError, PerHost, SHORT_DEADLINE, quoted, print_failures};
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::fmt::Write as _;
@@ -96,7 +96,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
             );
         }
     }
-    Ok(ExitCode::from(u8::from(!tell_failures(&results))))
+    Ok(ExitCode::from(u8::from(!print_failures(&results))))
 }
 
 /// A host's log and clock offset.

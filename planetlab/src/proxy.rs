@@ -251,7 +251,7 @@ impl Proxy {
         let index = if self.aliases.len() < self.nodes + CLIENTS_MAX {
             self.aliases.len()
         } else {
-            self.most_silent()
+            self.least_recent_client()
         };
         self.epoll.add(&*alias.socket, EpollEvent::new(EpollFlags::EPOLLIN, index as u64))?;
         self.known.insert(real, index);
@@ -266,7 +266,7 @@ impl Proxy {
         Ok(index)
     }
 
-    fn most_silent(&self) -> usize {
+    fn least_recent_client(&self) -> usize {
         let clients = self.aliases.iter().enumerate().skip(self.nodes);
         clients.min_by_key(|(_, alias)| alias.used).map_or(self.nodes, |(index, _)| index)
     }
@@ -353,10 +353,10 @@ impl Proxy {
             return shared.account.drop(cause.name());
         }
         drop(shared);
-        outcome.deliveries().for_each(|delivery| self.put_under_way(sender, to, delivery, bytes));
+        outcome.deliveries().for_each(|delivery| self.schedule_delivery(sender, to, delivery, bytes));
     }
 
-    fn put_under_way(&mut self, from: usize, to: usize, delivery: Delivery, bytes: &[u8]) {
+    fn schedule_delivery(&mut self, from: usize, to: usize, delivery: Delivery, bytes: &[u8]) {
         let mut shared = lock(&self.shared);
         if delivery.damaged_bit.is_some() {
             return shared.account.drop("damaged, as the checksum would tell");

@@ -6,7 +6,7 @@
 use crate::campaign::runs_script;
 use crate::deploy::force;
 use crate::inventory::{Host, Inventory, args, at_once};
-use crate::remote::{Fleet, SHORT_DEADLINE, locked_if_possible, tell_failures};
+use crate::remote::{Fleet, SHORT_DEADLINE, locked_if_possible, print_failures};
 use anyhow::Result;
 use clap::{ArgMatches, Command};
 use std::process::ExitCode;
@@ -42,7 +42,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     });
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();
     println!("removed from {} hosts, failed on {failed}", results.len() - failed);
-    Ok(ExitCode::from(u8::from(!tell_failures(&results))))
+    Ok(ExitCode::from(u8::from(!print_failures(&results))))
 }
 
 fn script(host: &Host, is_forced: bool) -> String {

@@ -117,7 +117,7 @@ impl Link {
     }
 
     /// Returns a fresh RNG for the next packet.
-    pub(crate) fn dice_of_packet(&mut self) -> Rng {
+    pub(crate) fn packet_rng(&mut self) -> Rng {
         Rng::new(self.rng.roll())
     }
 
@@ -158,7 +158,7 @@ impl Link {
         let jitter = self.settings.jitter;
         match jitter {
             Jitter::Uniform(Duration::ZERO) => Duration::ZERO,
-            Jitter::Uniform(most) => most.mul_f64(share_below(self.wander(now, jitter.memory()))),
+            Jitter::Uniform(most) => most.mul_f64(normal_cdf(self.wander(now, jitter.memory()))),
             Jitter::Lognormal(median) => {
                 median.mul_f64(exp(Jitter::SIGMA * self.wander(now, jitter.memory())))
             }
@@ -182,9 +182,9 @@ impl Link {
             return Duration::ZERO;
         }
         /// The 95th percentile of the standard normal distribution.
-        const ONE_IN_TWENTY: f64 = 1.645;
+        const NORMAL_P95: f64 = 1.645;
         let at = |period: u64| {
-            let share = normal(&mut Rng::of_part(self.seed, "drift", period)) / ONE_IN_TWENTY;
+            let share = normal(&mut Rng::of_part(self.seed, "drift", period)) / NORMAL_P95;
             self.settings.drift.mul_f64(share.max(0.0))
         };
         let period = now.as_secs() / DRIFT_PERIOD.as_secs();
@@ -218,7 +218,7 @@ fn normal(rng: &mut Rng) -> f64 {
 }
 
 /// The standard normal CDF, accurate to a few parts in ten thousand (Page 1977).
-fn share_below(number: f64) -> f64 {
+fn normal_cdf(number: f64) -> f64 {
     1.0 / (1.0 + exp(-number * (1.5976 + 0.070_566 * number * number)))
 }
 

@@ -236,7 +236,7 @@ impl Network {
         let link = links.entry((from, to)).or_insert_with(|| Link::new(*seed, from, to));
         rules.refresh(link, from, to);
         let fragments = fragments_at(link.settings.mtu);
-        let mut rng = link.dice_of_packet();
+        let mut rng = link.packet_rng();
         // The loss model advances on a cut link too, so that a cut does not change which packets are lost later.
         let is_lost = (0..fragments.count).fold(false, |lost, _| link.loses(&mut rng) || lost);
         let draw = link.draw(now, group, &mut rng);

@@ -147,7 +147,7 @@ impl Roster {
             if word == "*" {
                 return Ok(EndpointSet::all());
             }
-            ends.extend(self.meant_by(word)?);
+            ends.extend(self.resolve_selector(word)?);
         }
         if ends.is_empty() {
             return Err(invalid!("missing target; allowed: {}", self.allowed()));
@@ -161,7 +161,7 @@ impl Roster {
         self.entries.iter().map(|entry| entry.end).filter(|end| ends.contains(*end)).collect()
     }
 
-    fn meant_by(&self, word: &str) -> Result<Vec<Endpoint>, Error> {
+    fn resolve_selector(&self, word: &str) -> Result<Vec<Endpoint>, Error> {
         let of = |is_meant: &dyn Fn(&Entry) -> bool| -> Vec<Endpoint> {
             self.entries.iter().filter(|entry| is_meant(entry)).map(|entry| entry.end).collect()
         };

@@ -143,14 +143,14 @@ impl Campaign {
         eprintln!("run {}; if interrupted, get the results with: violet-testbed fetch {}", run.id, run.id);
         let setup = Setup::gather(fleet, &self.inventory, self.at_once);
         setup.save(&self.directory, Subject::Run(&run.id))?;
-        let mut going_on = self.going_on(fleet);
+        let mut in_progress = self.in_progress(fleet);
         for (from, host) in run.from.iter_mut().zip(&hosts) {
-            from.ending = match &going_on {
+            from.ending = match &in_progress {
                 Some(other) => Ending::Failed(format!("not started: {other}")),
                 None => self.perform_from(fleet, host, &order)?,
             };
             if from.ending == Ending::Open {
-                going_on = Some(format!("the run from {} may still be in progress", host.name));
+                in_progress = Some(format!("the run from {} may still be in progress", host.name));
             }
         }
         run.save(&self.directory)?;
@@ -160,9 +160,9 @@ impl Campaign {
 
     /// Describes a run that is already in progress on any host, since concurrent runs would spoil each other's results.
     /// Unreachable hosts are ignored.
-    fn going_on(&self, fleet: &Fleet) -> Option<String> {
+    fn in_progress(&self, fleet: &Fleet) -> Option<String> {
         let hosts = self.inventory.all();
-        let all = fleet.on_all(&hosts, hosts.len(), |host| on_host::going_on(fleet, host));
+        let all = fleet.on_all(&hosts, hosts.len(), |host| on_host::in_progress(fleet, host));
         all.iter().find_map(|(host, runs)| {
             let run = runs.as_ref().ok()?.first()?;
             let id = run.split(' ').nth(1).unwrap_or_default();

@@ -13,7 +13,7 @@ use super::command::{is_good, keep, tell};
 use super::on_host;
 use super::record::{Ending, Run};
 use crate::inventory::{self, Host, Inventory};
-use crate::remote::{Fleet, owner, tell_failures};
+use crate::remote::{Fleet, owner, print_failures};
 
 /// Defines the `fetch` subcommand.
 pub fn command() -> Command {
@@ -85,7 +85,7 @@ fn end(fleet: &Fleet, inventory: &Inventory, names: &[&String]) -> bool {
         }
         Ok(())
     });
-    tell_failures(&ended)
+    print_failures(&ended)
 }
 
 /// Fetches a run from each host whose exit status is not yet recorded. An unreachable host keeps its recorded outcome.
@@ -98,7 +98,7 @@ fn fetch(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &mut Run) 
         }
     }
     let run_output = fleet.on_all(&hosts, hosts.len(), |host| on_host::fetch(fleet, host, &run.id));
-    tell_failures(&run_output);
+    print_failures(&run_output);
     for (host, run_output) in run_output {
         let from =
             run.from.iter_mut().find(|from| from.name == host.name).expect("hosts come from this list");

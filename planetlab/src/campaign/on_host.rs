@@ -16,7 +16,7 @@ const WATCH_SECONDS: u64 = 20;
 /// The timeout for downloading a result: enough for a few megabytes over a slow link.
 const FETCH_MAX: Duration = Duration::from_secs(300);
 /// A host is given up after this many failed polls in a row.
-const LOST_MAX: u32 = 6;
+const FAILED_POLLS_MAX: u32 = 6;
 /// The test client's progress lines are truncated to this length.
 const LINE_CHARS_MAX: usize = 200;
 /// The time between SIGTERM and SIGKILL, in which the test client can write its result.
@@ -174,7 +174,7 @@ pub fn wait(fleet: &Fleet, host: &Host, id: &str, tell: impl Fn(&str)) -> Result
             }
             Err(error) => {
                 lost += 1;
-                if LOST_MAX <= lost {
+                if FAILED_POLLS_MAX <= lost {
                     return Err(error);
                 }
             }
@@ -224,7 +224,7 @@ fn parse(bytes: &[u8]) -> Option<RunOutput> {
 ///
 /// # Errors
 /// SSH or the script failed.
-pub fn going_on(fleet: &Fleet, host: &Host) -> Result<Vec<String>, HostError> {
+pub fn in_progress(fleet: &Fleet, host: &Host) -> Result<Vec<String>, HostError> {
     let output = fleet.run(host, &runs_script(host), &[], SHORT_DEADLINE)?;
     Ok(output.text().lines().map(str::to_owned).collect())
 }

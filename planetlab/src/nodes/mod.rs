@@ -15,7 +15,7 @@ use crate::deploy::force;
 use crate::inventory::{Host, Inventory, aligned, args, at_once, local_dir};
 use crate::remote::{
     Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, owner, quoted,
-    tell_failures,
+    print_failures,
 };
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -129,7 +129,7 @@ pub fn start(matches: &ArgMatches) -> Result<ExitCode> {
         plan.given.keep(&local_dir(matches))?;
     }
     println!("{} nodes started, {failed} failed; servers: {}", results.len() - failed, list.display());
-    Ok(ExitCode::from(u8::from(!tell_failures(&results))))
+    Ok(ExitCode::from(u8::from(!print_failures(&results))))
 }
 
 /// Runs `stop`.
@@ -143,7 +143,7 @@ pub fn stop(matches: &ArgMatches) -> Result<ExitCode> {
     let count =
         |was_there| results.iter().filter(|(_, result)| result.as_ref().ok() == Some(&was_there)).count();
     println!("{} nodes stopped, {} were not running", count(true), count(false));
-    Ok(ExitCode::from(u8::from(!tell_failures(&results))))
+    Ok(ExitCode::from(u8::from(!print_failures(&results))))
 }
 
 /// Runs `restart`.
@@ -163,7 +163,7 @@ pub fn restart(matches: &ArgMatches) -> Result<ExitCode> {
         plan.given.keep(&local_dir(matches))?;
     }
     println!("{} nodes restarted, {failed} failed", results.len() - failed);
-    Ok(ExitCode::from(u8::from(!tell_failures(&results))))
+    Ok(ExitCode::from(u8::from(!print_failures(&results))))
 }
 
 /// Runs `status`: 0 when every node runs, answers and counts the same members, else 1.

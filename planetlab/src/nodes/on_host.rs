@@ -91,7 +91,7 @@ pub struct Status {
 }
 
 /// The `last_error` of a node that exited cleanly, or was killed with its supervisor, without a `stop`.
-const TOLD_TO_END: &str = "terminated, but not by 'stop'; check the host's logind.conf for KillUserProcesses=yes, which kills \
+const TERMINATED_EXTERNALLY: &str = "terminated, but not by 'stop'; check the host's logind.conf for KillUserProcesses=yes, which kills \
  nodes at logout";
 
 /// Defines the hidden `on-host` subcommand.
@@ -304,7 +304,7 @@ fn status(dir: &Path) -> Result<Status> {
         ..Status::default()
     };
     if !is_running && file.boot == super::keeper::boot() {
-        status.last_error.get_or_insert_with(|| TOLD_TO_END.into());
+        status.last_error.get_or_insert_with(|| TERMINATED_EXTERNALLY.into());
     }
     if is_running {
         status.pid = Some(file.node.pid);
@@ -400,8 +400,8 @@ mod tests {
             assert_eq!(status.state, "died");
             status.last_error.unwrap()
         };
-        assert_eq!(check("1.0 out ready\n2.0 end status 0\n"), TOLD_TO_END);
-        assert_eq!(check("1.0 out ready\n"), TOLD_TO_END, "the keeper was ended, too");
+        assert_eq!(check("1.0 out ready\n2.0 end status 0\n"), TERMINATED_EXTERNALLY);
+        assert_eq!(check("1.0 out ready\n"), TERMINATED_EXTERNALLY, "the keeper was ended, too");
         assert_eq!(check("1.0 out ready\n2.0 end signal 9\n"), "ended: signal 9");
     }
 

@@ -6,7 +6,7 @@
 
 use super::{Plan, status_of, statuses};
 use crate::inventory::Host;
-use crate::remote::{Fleet, HostError, tell_failures};
+use crate::remote::{Fleet, HostError, print_failures};
 use anyhow::Result;
 use std::path::Path;
 use std::process::ExitCode;
@@ -26,7 +26,7 @@ pub fn restart(
     dir: &Path,
 ) -> Result<ExitCode> {
     let before = statuses(fleet, &plan.inventory.all(), at_once);
-    if !tell_failures(&before) {
+    if !print_failures(&before) {
         eprintln!(
             "nothing was restarted: a rolling restart needs the status of every host; fix the errors above"
         );

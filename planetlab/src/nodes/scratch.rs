@@ -10,7 +10,7 @@ use clap::ArgMatches;
 use super::rolling::await_settled;
 use super::{GIVEN_FILE, Given, Plan, member, stop_node};
 use crate::inventory::{Host, Inventory, at_once, local_dir};
-use crate::remote::{Fleet, HostError, SHORT_DEADLINE, quoted, tell_failures};
+use crate::remote::{Fleet, HostError, SHORT_DEADLINE, quoted, print_failures};
 
 /// The temporary cluster's data directory, relative to the node's directory.
 const DATA: &str = "sweep-data";
@@ -30,13 +30,13 @@ pub fn with_cluster(
     let starts =
         fleet.on_all(&hosts, at_once, |host| remove_data(fleet, host).and_then(|()| plan.start(fleet, host)));
     let settle = |host| await_settled(fleet, host, hosts.len(), SETTLE_TIME_MAX);
-    let is_up = tell_failures(&starts) && tell_failures(&fleet.on_all(&hosts, at_once, settle));
+    let is_up = print_failures(&starts) && print_failures(&fleet.on_all(&hosts, at_once, settle));
     let outcome = if is_up { body() } else { Ok(false) };
     // Where the start failed, the node may be another operator's.
     let started: Vec<&Host> =
         starts.iter().filter(|(_, start)| start.is_ok()).map(|(host, _)| *host).collect();
     let stop = |host| stop_node(fleet, host, plan.is_forced).and_then(|_| remove_data(fleet, host));
-    let is_removed = tell_failures(&fleet.on_all(&started, at_once, stop));
+    let is_removed = print_failures(&fleet.on_all(&started, at_once, stop));
     Ok(outcome? && is_removed)
 }
 

@@ -53,7 +53,7 @@ impl HostError {
         if status == Some(SSH_FAILED_STATUS) && is_broken(&said) {
             return Self::Broken;
         }
-        let last_line = last_words(output);
+        let last_line = last_output_line(output);
         if said.contains("No space left on device") || said.contains("Disk quota exceeded") {
             return Self::DiskFull;
         }
@@ -131,7 +131,7 @@ fn is_about_options(line: &str) -> bool {
 }
 
 /// The last line of stderr, or else of stdout.
-pub(super) fn last_words(output: &Output) -> String {
+pub(super) fn last_output_line(output: &Output) -> String {
     let line =
         [&output.stderr, &output.stdout].into_iter().find_map(|it| last_line(&String::from_utf8_lossy(it)));
     line.unwrap_or_else(|| "no output".into())

@@ -65,7 +65,7 @@ impl Drop for TemporaryDirectory {
 ///
 /// A terminal signals the whole process group, and `ssh` can exit before this process has run its handler. So if
 /// `may_be_signal`, this waits [`SIGNAL_GRACE`] for the handler.
-pub fn stay_if_ending(may_be_signal: bool) {
+pub fn park_if_terminating(may_be_signal: bool) {
     if may_be_signal {
         thread::sleep(SIGNAL_GRACE);
     }

@@ -175,14 +175,14 @@ impl Fleet {
             option(text.clone());
         }
         let socket = self.sockets.path().join(socket_name(&host.name));
-        option(format!("ControlPath={}", path_of_ssh(&socket)));
+        option(format!("ControlPath={}", quoted_ssh_path(&socket)));
         option(format!("ControlPersist={}", MASTER_IDLE.as_secs()));
         option(format!("ConnectTimeout={}", CONNECT_TIME_MAX.as_secs()));
         option("ServerAliveInterval=5".into());
         option("ServerAliveCountMax=3".into());
         option("LogLevel=ERROR".into());
         if let Some(identity) = &host.identity {
-            option(format!("IdentityFile={}", path_of_ssh(identity)));
+            option(format!("IdentityFile={}", quoted_ssh_path(identity)));
             option("IdentitiesOnly=yes".into());
         }
         if let Some(port) = host.ssh_port {
@@ -225,7 +225,7 @@ fn outcome(status: Option<i32>, mut output: Output) -> Result<Output, HostError>
         (Progress::Started, _) | (Progress::NotStarted, None | Some(error::SSH_FAILED_STATUS)) => {
             Err(failure(status, &output))
         }
-        (Progress::NotStarted, Some(_)) => Err(HostError::Login(error::last_words(&output))),
+        (Progress::NotStarted, Some(_)) => Err(HostError::Login(error::last_output_line(&output))),
     }
 }
 
@@ -233,7 +233,7 @@ fn outcome(status: Option<i32>, mut output: Output) -> Result<Output, HostError>
 fn failure(status: Option<i32>, output: &Output) -> HostError {
     let error = HostError::of(status, output);
     // Once connected, ssh catches the signal and exits like after a lost connection.
-    interrupt::stay_if_ending(status.is_none() || error == HostError::Broken);
+    interrupt::park_if_terminating(status.is_none() || error == HostError::Broken);
     error
 }
 
@@ -244,14 +244,14 @@ fn socket_name(host: &str) -> String {
 
 /// Quotes a path for an ssh option, because ssh splits values at spaces. A path that is already quoted or escaped is
 /// unchanged.
-fn path_of_ssh(path: &Path) -> String {
+fn quoted_ssh_path(path: &Path) -> String {
     let text = path.display().to_string();
     let is_written = text.starts_with(['"', '\'']) || text.contains('\\');
     if is_written { text } else { format!("\"{}\"", text.replace('"', "\\\"")) }
 }
 
 /// Prints one line for each failed host. Returns true if none failed.
-pub fn tell_failures<T>(results: &PerHost<'_, T>) -> bool {
+pub fn print_failures<T>(results: &PerHost<'_, T>) -> bool {
     for (host, result) in results {
         if let Err(error) = result {
             eprintln!("{}: {error}", host.name);

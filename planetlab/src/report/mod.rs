@@ -99,9 +99,9 @@ impl Report {
         all.extend(loads::tables(results));
         let findings =
             all.iter().filter(|table| !table.finding.is_empty() && !table.finding.starts_with('*'));
-        let unheld = unheld(results);
-        let reason = unheld.first().cloned();
-        let faults: Vec<String> = faults.into_iter().chain(broken(runs)).chain(unheld).collect();
+        let check_failures = check_failures(results);
+        let reason = check_failures.first().cloned();
+        let faults: Vec<String> = faults.into_iter().chain(broken(runs)).chain(check_failures).collect();
         // A failed check is more informative than the exit status that it caused.
         let reason = reason.or_else(|| faults.first().cloned()).unwrap_or_default();
         let steps =
@@ -199,7 +199,7 @@ fn broken(runs: &[Run]) -> Vec<String> {
     told.collect()
 }
 
-fn unheld(results: &[Measured]) -> Vec<String> {
+fn check_failures(results: &[Measured]) -> Vec<String> {
     let told = results.iter().flat_map(|result| {
         let checks = result.failed_checks.iter().map(|check| format!("check failed: {check}"));
         let incomplete = result.incomplete.iter().map(|reason| format!("incomplete: {reason}"));

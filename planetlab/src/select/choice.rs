@@ -39,8 +39,8 @@ pub fn choose(field: &Field, limits: &Limits, wish: &Wish) -> Result<Choice, (St
     let score = Score::of(field, &taken);
     let reasons = faults.into_iter().enumerate().map(|(at, fault)| {
         fault.unwrap_or_else(|| match taken.contains(&at) {
-            true => why_taken(field, &taken, at),
-            false => why_left(field, wish, &taken, score, at),
+            true => why_selected(field, &taken, at),
+            false => why_not_selected(field, wish, &taken, score, at),
         })
     });
     Ok(Choice {
@@ -85,7 +85,7 @@ fn worst_pair(field: &Field, taken: &[usize]) -> Option<(usize, usize)> {
         .max_by(|(a, b), (c, d)| field.cost_ms(*a, *b).total_cmp(&field.cost_ms(*c, *d)))
 }
 
-fn why_taken(field: &Field, taken: &[usize], at: usize) -> String {
+fn why_selected(field: &Field, taken: &[usize], at: usize) -> String {
     let others = taken.iter().copied().filter(|other| *other != at);
     let worst = others.max_by(|a, b| field.cost_ms(at, *a).total_cmp(&field.cost_ms(at, *b)));
     let pair = worst.and_then(|other| Some((other, field.pair(at, other)?)));
@@ -110,7 +110,7 @@ fn why_taken(field: &Field, taken: &[usize], at: usize) -> String {
 }
 
 /// Explains why an eligible host was not selected: by a constraint, or by the score of the best swap that includes it.
-fn why_left(field: &Field, wish: &Wish, taken: &[usize], score: Score, at: usize) -> String {
+fn why_not_selected(field: &Field, wish: &Wish, taken: &[usize], score: Score, at: usize) -> String {
     let mut best: Option<(Score, usize)> = None;
     let mut rule = None;
     for place in taken {

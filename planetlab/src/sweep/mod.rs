@@ -12,7 +12,7 @@ use crate::campaign::{self, Campaign};
 use crate::deploy::force;
 use crate::inventory::{Inventory, at_once};
 use crate::nodes::{scratch, statuses};
-use crate::remote::{Fleet, tell_failures};
+use crate::remote::{Fleet, print_failures};
 use crate::when;
 
 const PLAN_NAME: &str = "sweep";
@@ -63,7 +63,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
             host.name
         );
     }
-    if !tell_failures(&before) {
+    if !print_failures(&before) {
         return Ok(ExitCode::FAILURE);
     }
     let (started, mut passed) = (when::now_unix_seconds(), 0);

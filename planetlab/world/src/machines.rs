@@ -26,7 +26,7 @@ pub struct Machines(pub Vec<(Endpoint, Namespace)>);
 
 impl Machines {
     /// Whether `control` acts on processes rather than on links.
-    pub fn are_meant_by(control: &Control) -> bool {
+    pub fn is_process_fault(control: &Control) -> bool {
         match control {
             Control::Pause(_) | Control::Resume(_) | Control::Crash(_) | Control::Start(_) => true,
             Control::Partition(..)

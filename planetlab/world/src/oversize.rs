@@ -20,7 +20,7 @@ fn header_bytes(packet: &[u8]) -> usize {
 }
 
 /// Whether the DF bit is clear. `packet` must be a complete IPv4 packet.
-pub fn may_be_cut(packet: &[u8]) -> bool {
+pub fn may_fragment(packet: &[u8]) -> bool {
     packet[6] & DO_NOT_FRAGMENT == 0
 }
 
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn a_packet_that_must_not_be_cut_is_answered_with_the_length_that_may_be() {
         let refused = packet(1_480, 0x4000);
-        assert!(!may_be_cut(&refused) && may_be_cut(&packet(1_480, 0)));
+        assert!(!may_fragment(&refused) && may_fragment(&packet(1_480, 0)));
         let answer = refusal(&refused, 1_280).expect("it is answered");
         let head = Head::parse(&answer).expect("a packet");
         assert_eq!((head.source, head.destination), (ROUTER, node_address(0)));

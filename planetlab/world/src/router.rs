@@ -49,13 +49,13 @@ const QUEUED_MAX: usize = 262_144;
 /// The maximum number of packets read from one device per poll, so that a flood does not delay the other devices.
 const READ_BATCH: usize = 64;
 /// The maximum number of polls per round while devices still have packets.
-const LOOKS_MAX: usize = 8;
+const POLLS_MAX: usize = 8;
 /// The maximum number of packet buffers kept for reuse.
 const SPARE_MAX: usize = 16_384;
 /// Longest packet of a TUN device.
 const PACKET_BYTES_MAX: usize = 65_535;
 /// The epoll token of the eventfd that wakes the router. It differs from every device index.
-const BELL: u64 = u64::MAX;
+const WAKE_TOKEN: u64 = u64::MAX;
 
 /// A control request to the router thread.
 enum Order {
@@ -102,7 +102,7 @@ impl Router {
         for (place, device) in (0_u64..).zip(&devices) {
             epoll.add(device, EpollEvent::new(EpollFlags::EPOLLIN, place))?;
         }
-        epoll.add(&*bell, EpollEvent::new(EpollFlags::EPOLLIN, BELL))?;
+        epoll.add(&*bell, EpollEvent::new(EpollFlags::EPOLLIN, WAKE_TOKEN))?;
         let (orders, incoming) = channel();
         let (started, priority) = sync_channel(1);
         let thread_bell = Arc::clone(&bell);
@@ -263,7 +263,7 @@ impl Routing {
     fn look(&mut self, ticking: bool) {
         let timeout = if ticking { EpollTimeout::ZERO } else { self.wait_max() };
         let mut ready = std::mem::take(&mut self.ready);
-        for round in 0..LOOKS_MAX {
+        for round in 0..POLLS_MAX {
             let timeout = if round == 0 { timeout } else { EpollTimeout::ZERO };
             let found = self.epoll.wait(&mut ready, timeout).unwrap_or(0);
             if round == 0 {
@@ -334,7 +334,7 @@ impl Routing {
             return self.send(from, to, packet, head.group);
         }
         let mtu = self.links.mtu(from, to);
-        if packet.len() <= mtu || !oversize::may_be_cut(packet) {
+        if packet.len() <= mtu || !oversize::may_fragment(packet) {
             return self.send(from, to, packet, head.group);
         }
         for piece in oversize::cut(packet, mtu) {
@@ -353,16 +353,16 @@ impl Routing {
                 let refusal = || oversize::refusal(packet, self.links.mtu(from, to));
                 if let Some(refusal) = (cause == Cause::TooLong).then(refusal).flatten() {
                     let at_once = Delivery { left_at: self.came, at: self.came, damaged_bit: None };
-                    self.put_under_way(to, from, at_once, &refusal);
+                    self.schedule_delivery(to, from, at_once, &refusal);
                 }
             }
             outcome @ Outcome::Arrives(..) => {
-                outcome.deliveries().for_each(|delivery| self.put_under_way(from, to, delivery, packet));
+                outcome.deliveries().for_each(|delivery| self.schedule_delivery(from, to, delivery, packet));
             }
         }
     }
 
-    fn put_under_way(&mut self, from: usize, to: usize, delivery: Delivery, packet: &[u8]) {
+    fn schedule_delivery(&mut self, from: usize, to: usize, delivery: Delivery, packet: &[u8]) {
         if QUEUED_MAX <= self.queue.len() {
             return self.account.drop("router full");
         }
@@ -414,7 +414,7 @@ impl Routing {
     fn play_timeline(&mut self) {
         let at = self.now();
         while let Some(control) = self.links.take_due(at) {
-            let outcome = (!Machines::are_meant_by(&control)).then(|| self.change(&control));
+            let outcome = (!Machines::is_process_fault(&control)).then(|| self.change(&control));
             let _nobody_listens = self.events.send(Event { at, control, outcome });
         }
     }

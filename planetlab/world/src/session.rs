@@ -170,7 +170,7 @@ impl Session {
         let of_timeline = machines.clone();
         let narrator = thread::spawn(move || happened.iter().for_each(|event| narrate(event, &of_timeline)));
         let desk =
-            Desk { remote: router.remote(), namespaces: resources.namespaces.clone(), machines, roster };
+            ControlHandler { remote: router.remote(), namespaces: resources.namespaces.clone(), machines, roster };
         resources.control =
             Some(control::listen(&place.control, Arc::new(move |command: &str| desk.execute(command)))?);
         resources.write().with_context(|| place.directory.display().to_string())?;
@@ -288,14 +288,14 @@ fn narrate(event: Event, machines: &Machines) {
 }
 
 /// Answers the control socket.
-struct Desk {
+struct ControlHandler {
     remote: Remote,
     namespaces: Vec<Namespace>,
     machines: Machines,
     roster: Roster,
 }
 
-impl Desk {
+impl ControlHandler {
     fn execute(&self, command: &str) -> Result<Value> {
         let words: Vec<&str> = command.split_whitespace().collect();
         match words[..] {
@@ -315,7 +315,7 @@ impl Desk {
             ["pcap", ..] => bail!("must be `pcap NODE FILE`"),
             _ => {
                 let control = Control::parse(command, &self.roster)?;
-                if Machines::are_meant_by(&control) {
+                if Machines::is_process_fault(&control) {
                     self.machines.execute(&control)
                 } else {
                     self.remote.change(control)
