@@ -140,7 +140,7 @@ impl World {
         ended
     }
 
-    /// The same while others of it run.
+    /// Like `run`, but skips the check for leftover sockets, so that other testbed commands may run concurrently.
     fn run_beside(&self, arguments: &[&str]) -> (i32, String) {
         let output = Command::new(TESTBED)
             .args(arguments)
@@ -156,7 +156,7 @@ impl World {
         (output.status.code().unwrap(), String::from_utf8(said).unwrap())
     }
 
-    /// The same on the good hosts, where it must succeed.
+    /// Runs the testbed on the `GOOD` hosts, asserts success, and returns its output.
     fn good(&self, arguments: &[&str]) -> String {
         let (status, said) = self.run(&[arguments, &["--only", &GOOD.join(",")]].concat());
         assert_eq!(status, 0, "{arguments:?}: {said}");

@@ -140,7 +140,7 @@ pub mod tests {
     use violet_results::fake;
     use violet_results::result::Check;
 
-    /// So many requests that all took as long.
+    /// A histogram of `times` requests that each took `ms` milliseconds.
     pub fn latency_of(ms: f64, times: u64) -> Packed {
         let mut latency = Latency::new();
         latency.0.record_n((ms * 1e6) as u64, times).unwrap();
