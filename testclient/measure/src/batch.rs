@@ -1,4 +1,4 @@
-//! Many calls, some at a time, each once: the parallel part of stages and of the wipe-out between cells.
+//! Runs a finite list of requests with bounded concurrency, for test stages and for cleanup between grid cells.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -15,15 +15,15 @@ use crate::values::Random;
 /// How often an overloaded server is asked again before that is the answer.
 const OVERLOAD_RESTARTS_MAX: u32 = 10;
 
-/// REMOVEs under way at a time. When as many have not been answered, no server is there to answer the others.
+/// The number of concurrent REMOVEs. After this many timeouts, the servers are assumed down and no more are started.
 const REMOVES: usize = 64;
 
-/// Draws calls from one source until it is dry.
+/// A workload that takes requests from `next` until it returns `None`.
 struct Batch<'a, N, E, W> {
     next: N,
     on_end: E,
     on_unmatched: &'a mut dyn FnMut(Unmatched<'_>),
-    /// What the source calls each call that is under way.
+    /// The caller's tag for each client's in-flight request.
     under_way: Vec<Option<W>>,
 }
 
@@ -50,11 +50,11 @@ where
     }
 }
 
-/// Makes all calls that `next` yields, `clients` at a time, and hands each one's end to `on_end` with what `next` has
-/// put beside the call.
+/// Sends all requests that `next` yields, `clients` at a time. `on_end` receives each outcome with the tag that `next`
+/// returned for its request.
 ///
 /// # Errors
-/// Sockets that cannot be opened.
+/// If a socket cannot be opened or polled.
 pub fn run<W>(
     servers: &[SocketAddr],
     format: Format,
@@ -69,7 +69,7 @@ pub fn run<W>(
 /// As [`run`], and reports each datagram that answers no call.
 ///
 /// # Errors
-/// Sockets that cannot be opened.
+/// If a socket cannot be opened or polled.
 pub fn run_observed<W>(
     servers: &[SocketAddr],
     format: Format,
@@ -97,7 +97,7 @@ pub fn run_observed<W>(
 /// Removes keys through random servers, and returns how many may still be there.
 ///
 /// # Errors
-/// Sockets that cannot be opened.
+/// If a socket cannot be opened or polled.
 pub fn remove(
     servers: &[SocketAddr],
     format: Format,
@@ -119,10 +119,11 @@ pub fn remove(
     Ok(unanswered.get() + keys.count())
 }
 
-/// The same for keys that were written in either format, with the patience of the course's clients.
+/// Removes each key in the format in which it was written, with the course clients' timeouts. Returns how many may
+/// remain.
 ///
 /// # Errors
-/// Sockets that cannot be opened.
+/// If a socket cannot be opened or polled.
 pub fn remove_written(
     servers: &[SocketAddr],
     written: impl Iterator<Item = (Format, Key)> + Clone,
@@ -137,10 +138,10 @@ pub fn remove_written(
     Ok(left)
 }
 
-/// Wipes these servers in parallel. Returns those that did not answer "success", with what they did.
+/// Wipes the `chosen` servers in parallel. Returns the index of each that failed, with a description.
 ///
 /// # Errors
-/// Sockets that cannot be opened.
+/// If a socket cannot be opened or polled.
 pub fn wipe_out(servers: &[SocketAddr], chosen: &[usize], format: Format) -> Result<Vec<(usize, String)>> {
     let failed = failed_wipes(servers, chosen, format)?;
     Ok(failed.into_iter().map(|(server, status)| (server, failure_text(status))).collect())
@@ -165,7 +166,7 @@ pub fn wipe_waits(format: Format) -> Vec<Duration> {
 /// As [`wipe_out`], with the status of each failure, or `None` for a timeout.
 ///
 /// # Errors
-/// Sockets that cannot be opened.
+/// If a socket cannot be opened or polled.
 pub fn failed_wipes(
     servers: &[SocketAddr],
     chosen: &[usize],

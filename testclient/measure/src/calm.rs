@@ -1,8 +1,8 @@
-//! Waits until servers have worked off what a load has left in their queues.
+//! Waits until servers have drained the backlog of a load.
 //!
-//! A server that queues in memory goes on with requests long after their client has given them up. The next load would
-//! be measured with the rest of the one before. So one GET is asked of each server until they are answered about as
-//! fast as before any load: a GET, because a sign of life may be answered past the queue.
+//! A server that queues in memory keeps executing requests long after they have timed out, which would distort the next
+//! measurement. So each server is probed until it replies about as fast as before any load. The probe is a GET, because
+//! a liveness check may bypass the queue.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,15 +14,15 @@ use crate::batch;
 use crate::interrupt::Stop;
 use crate::load::{Ask, Call};
 
-/// How long a probe is waited for, try by try.
+/// The timeout of each attempt of a probe.
 const WAITS: [Duration; 4] = [Duration::from_millis(500); 4];
-/// Servers that need longer than this to get calm are taken as they are.
+/// The longest wait for the servers to drain. After it, the run continues anyway.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Between two probes.
+/// The pause between probes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Times the latency before any load that is calm still.
+/// Servers count as drained at up to this multiple of their idle latency, plus [`ALLOWANCE_MS`].
 const TIMES_NORMAL: f64 = 2.0;
-/// And so much more, since a machine has its moods.
+/// Extra probe latency that is tolerated as noise.
 const ALLOWANCE_MS: f64 = 5.0;
 
 /// Servers, and how fast they answered before any load.
@@ -33,19 +33,19 @@ pub struct Calm {
 }
 
 impl Calm {
-    /// Looks how fast servers answer now; those that do not are not waited for later.
+    /// Measures the servers' idle latency. Servers that do not reply are not waited for later.
     ///
     /// # Errors
-    /// Sockets that cannot be opened.
+    /// If a socket cannot be opened or polled.
     pub fn new(servers: &[SocketAddr], format: Format) -> Result<Self> {
         let (answered, normal_ms) = probe(servers, format)?;
         Ok(Self { servers: answered, format, normal_ms })
     }
 
-    /// Waits until they answer so fast again, or [`LIMIT`].
+    /// Waits until the servers' latency is near its idle value again, or [`LIMIT`] has passed.
     ///
     /// # Errors
-    /// Sockets that cannot be opened.
+    /// If a socket cannot be opened or polled.
     pub fn wait(&self, stop: &Stop) -> Result<()> {
         let began = Instant::now();
         while began.elapsed() < LIMIT && !stop.is_set() {

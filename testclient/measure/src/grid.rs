@@ -1,5 +1,5 @@
 //! The grid of closed loops that the course's graders ran: S1 … S32, R1 … R256; and Z cells beside them, whose clients
-//! know the table and ask the member that holds the key (Violet only).
+//! know the routing table and ask the member that holds the key (Violet only).
 //!
 //! Each client writes a new key, reads it back (in R cells through another random server) and
 //! compares every byte and the version, then begins again. One request is one PUT or one GET. A value
@@ -29,7 +29,7 @@ use violet_results::words::milliseconds;
 
 /// Largest random value of the 2019 clients, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1_000;
-/// Above this share of retries a cell is remarked upon: on a healthy local network almost nothing is lost.
+/// A cell with a larger share of retries gets a remark, because a healthy local network loses almost nothing.
 const RETRY_SHARE_NOTABLE: f64 = 0.01;
 
 /// How cells are run.
@@ -37,36 +37,36 @@ const RETRY_SHARE_NOTABLE: f64 = 0.01;
 pub struct GridPlan {
     /// The servers to ask.
     pub servers: Vec<SocketAddr>,
-    /// The protocol generation.
+    /// The wire format.
     pub format: Format,
-    /// How long each try waits for an answer; as many tries as waits.
+    /// The timeout of each attempt. The length is the number of attempts.
     pub waits: Vec<Duration>,
     /// How long a cell lasts.
     pub window: Duration,
-    /// How long values are.
+    /// The distribution of value sizes.
     pub sizes: Sizes,
     /// Generator threads.
     pub threads: usize,
-    /// What keys are called.
+    /// Generates the keys.
     pub names: KeyNames,
     /// Whether a client keeps to one key, as the first graders of 2019 did, instead of writing a new one in each loop.
     pub same_key: bool,
     /// Whether a cell removes the keys that it wrote, because the servers are not wiped after it.
     pub removes_keys: bool,
-    /// Seed of values and draws.
+    /// The seed for values and server choices.
     pub seed: u64,
 }
 
-/// What a cell saw.
+/// The measurements of one grid cell.
 #[derive(Clone, Debug)]
 pub struct CellResult {
-    /// Which cell.
+    /// The cell that was run.
     pub cell: Cell,
-    /// What was counted.
+    /// The generator's statistics.
     pub ran: Ran,
     /// What was wrong with values.
     pub values: ValueFaults,
-    /// Keys that it was to remove in the end and that may still be there.
+    /// The number of keys that the final cleanup may have failed to remove.
     left: usize,
     format: Format,
 }
@@ -74,7 +74,7 @@ pub struct CellResult {
 /// Values that were not what was written.
 #[derive(Clone, Debug, Default)]
 pub struct ValueFaults {
-    /// Other bytes or another version.
+    /// Reads that returned the wrong bytes or version.
     pub wrong: u64,
     /// "No such key" after the PUT was acknowledged.
     pub missing: u64,
@@ -121,7 +121,7 @@ impl CellResult {
         faults
     }
 
-    /// What a reader should notice beside that, one sentence each.
+    /// Warnings that do not fail the cell, one sentence each.
     pub fn remarks(&self) -> Vec<String> {
         let tally = &self.ran.tally;
         let counts = tally.counts();
@@ -158,7 +158,7 @@ impl CellResult {
         remarks
     }
 
-    /// The cell as a phase of this name, at the beginning of its run.
+    /// Converts the result into a [`Phase`] that starts at time 0.
     pub fn phase(&self, name: &str, group: &str, servers: &[SocketAddr]) -> Phase {
         let timing = Loop::Closed { clients: self.cell.clients };
         self.ran.phase(name, group, timing, 0.0, servers, self.format)
@@ -186,7 +186,7 @@ impl CellResult {
 struct LoopClient {
     /// `None` before the first loop.
     key_number: Option<u64>,
-    /// Counts the PUTs of the key.
+    /// The number of PUTs that this client has started.
     round: u64,
     put_acknowledged: bool,
 }
@@ -239,7 +239,7 @@ impl<'a> PutGetLoop<'a> {
     }
 }
 
-/// Versions are drawn, negative ones too, because they are opaque to a server.
+/// A pseudorandom version for a PUT. It may be negative, because versions are opaque to a server.
 fn version_of(key_number: u64, round: u64) -> i32 {
     Random::new(key_number ^ round << 32).next() as i32
 }
@@ -269,7 +269,7 @@ impl Workload for PutGetLoop<'_> {
             let is_acknowledged = end.status() == Some(Status::Success);
             self.clients[client].put_acknowledged = is_acknowledged;
             if !is_acknowledged {
-                // The PUT may still be carried out, so nothing could be said of that key any more.
+                // The PUT may still be executed later, so the key's value is unknown and the client abandons it.
                 self.clients[client].key_number = None;
             }
             return end.verdict();
@@ -285,7 +285,8 @@ impl Workload for PutGetLoop<'_> {
                     _ if !is_right => {}
                     _ if self.format == Format::Raw => return Verdict::Good,
                     seen if seen == version => return Verdict::Good,
-                    // Servers of the early years have none; the graders compared only what there is.
+                    // Servers from the course's early years return no version, and the graders compared it only if
+                    // present.
                     0 => return Verdict::GoodButVersion,
                     _ => {}
                 }
@@ -304,10 +305,10 @@ impl Workload for PutGetLoop<'_> {
     }
 }
 
-/// Runs one cell. The clients of a Z cell learn the table once, before it begins.
+/// Runs one cell. The clients of a Z cell fetch the routing table once, before it begins.
 ///
 /// # Errors
-/// Sockets that cannot be opened; for a Z cell, servers that tell no table.
+/// If a socket fails, or no server returns the routing table that a Z cell needs.
 pub fn run_cell(plan: &GridPlan, cell: Cell, observer: Observer<'_>) -> Result<CellResult> {
     let threads = plan.threads.min(cell.clients);
     let routes = match cell.asked {
@@ -328,7 +329,7 @@ pub fn run_cell(plan: &GridPlan, cell: Cell, observer: Observer<'_>) -> Result<C
     Ok(CellResult { cell, ran, values, left, format: plan.format })
 }
 
-/// Removes all keys of a cell; how many may still be there.
+/// Removes all keys that a cell wrote. Returns how many may remain.
 fn remove_written(plan: &GridPlan, loops: &[PutGetLoop<'_>]) -> Result<usize> {
     let numbers_of = |(first, one): (u64, &PutGetLoop<'_>)| {
         (first..one.next_key_number).step_by(usize::try_from(one.key_step).unwrap_or(usize::MAX))

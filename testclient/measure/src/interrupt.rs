@@ -1,7 +1,7 @@
-//! Ctrl-C, SIGTERM, and a terminal that goes away: the run ends at the next good place, and its result is written.
+//! Handles Ctrl-C, SIGTERM and SIGHUP: the run stops at the next safe point and still writes its result.
 //!
-//! A second Ctrl-C or SIGTERM ends the program at once, as if nothing were caught. A second SIGHUP does not: the kernel
-//! and the shell may both tell the end of a terminal. Signals that the run was started to ignore do not end it.
+//! A second Ctrl-C or SIGTERM exits at once. A second SIGHUP does not, because both the kernel and the shell may send
+//! one when a terminal closes. Signals that were ignored at startup stay ignored.
 
 use std::io;
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 use violet_cli_support::signals::heeded;
 
-/// How often a sleeper looks whether it shall end.
+/// How often [`Stop::sleep`] checks the stop flag.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Whether the run shall end early. Clones mean the same run.
+/// A flag that asks the run to stop early. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// One that the signals set.
+    /// Creates a flag that SIGINT, SIGTERM and SIGHUP set.
     ///
     /// # Errors
-    /// The kernel's reason for refusing.
+    /// If a signal handler cannot be installed.
     pub fn on_signals() -> io::Result<Self> {
         let stop = Self::default();
         for signal in heeded(&[SIGINT, SIGTERM]) {
@@ -38,17 +38,17 @@ impl Stop {
         Ok(stop)
     }
 
-    /// Asks for the end.
+    /// Asks the run to stop.
     pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the end was asked for.
+    /// Whether a stop was requested.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Sleeps, but not longer than until the end is asked for; whether the whole time has passed.
+    /// Sleeps for `time`. Returns false early if a stop is requested.
     pub fn sleep(&self, time: Duration) -> bool {
         let until = Instant::now() + time;
         while !self.is_set() {

@@ -1,5 +1,5 @@
-//! What the test client measures with: the load engine, workloads that judge every answer, counts, and the benchmark
-//! beside other servers.
+//! The test client's measurement code: the load generator, workloads that verify every reply, statistics, and the
+//! benchmark against other servers.
 //!
 //! The generator shares the machine with the servers that it measures, so its own speed is part of every figure. All
 //! code for which that holds is in this package, which is always optimised; the commands around it are not, and are

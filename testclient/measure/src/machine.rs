@@ -17,9 +17,9 @@ use violet_cli_support::process::{self, Status};
 
 pub use rustix::process::Signal;
 
-/// How often a process is looked at that shall end.
+/// The polling interval while waiting for a process to exit.
 const END_LOOK: Duration = Duration::from_millis(20);
-/// How long a process stands still and runs, in turn, that does both.
+/// The length of each paused and each running period of a [`HalfStopped`] process.
 const HALF_PERIOD: Duration = Duration::from_millis(10);
 
 /// Seconds of processor time that this process has used so far.
@@ -120,7 +120,7 @@ fn udp_inodes(port: u16) -> Vec<String> {
         .collect()
 }
 
-/// Sends a signal to the process behind a server, after making sure that it is that.
+/// Signals a local server's process, after checking that `pid` owns the server's port.
 ///
 /// # Errors
 /// A sentence that says why the signal was not sent.
@@ -134,8 +134,8 @@ pub fn signal(pid: i32, server: SocketAddr, signal: Signal) -> Result<()> {
     kill_process(process, signal).with_context(|| format!("cannot signal process {pid} of {server}"))
 }
 
-/// Sees to it that stopped processes go on even if this program is killed: a shell that waits for the
-/// end of a pipe, which the kernel closes with us, and then sends SIGCONT.
+/// A watchdog that resumes paused processes even if this program is killed. It is a shell that waits for EOF on a pipe
+/// from this process and then sends SIGCONT.
 #[derive(Debug)]
 pub struct ResumeWatch {
     shell: Child,
@@ -145,7 +145,7 @@ impl ResumeWatch {
     /// Starts watching over these processes, before they are stopped.
     ///
     /// # Errors
-    /// A sentence, when there is no shell.
+    /// If the watchdog's shell cannot be started.
     pub fn start(pids: &[i32]) -> Result<Self> {
         let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
         // The terminal's Ctrl-C goes to the shell too; it must outlive that.
@@ -158,12 +158,12 @@ impl ResumeWatch {
 impl Drop for ResumeWatch {
     fn drop(&mut self) {
         drop(self.shell.stdin.take());
-        // The shell ends by itself once its input has; there is nothing to do if it did not.
+        // The shell exits at the EOF on its input. A failed wait cannot be remedied.
         let _ = self.shell.wait();
     }
 }
 
-/// Stopped processes of servers. They go on when this is dropped, however the program ends.
+/// Server processes paused with SIGSTOP. They resume when this is dropped or the program dies.
 #[derive(Debug)]
 pub struct Stopped {
     processes: Vec<(i32, SocketAddr)>,
@@ -174,7 +174,7 @@ impl Stopped {
     /// Stops these processes, all or none.
     ///
     /// # Errors
-    /// A sentence, when one cannot be stopped.
+    /// If the watchdog cannot be started or a process cannot be paused.
     pub fn stop(processes: Vec<(i32, SocketAddr)>) -> Result<Self> {
         let pids: Vec<i32> = processes.iter().map(|&(pid, _)| pid).collect();
         let stopped = Self { processes, _watch: ResumeWatch::start(&pids)? };
@@ -182,18 +182,18 @@ impl Stopped {
         Ok(stopped)
     }
 
-    /// Lets them go on.
+    /// Resumes the processes with SIGCONT.
     ///
     /// # Errors
-    /// A sentence, when one is gone.
+    /// If a process cannot be signalled, for example because it has exited.
     pub fn resume(self) -> Result<()> {
         let results = self.processes.iter().map(|&(pid, place)| signal(pid, place, Signal::CONT));
-        // All are tried before the first error counts.
+        // Collecting first signals every process before an error is returned.
         results.collect::<Vec<_>>().into_iter().collect()
     }
 }
 
-/// A process that is stopped and continued in turn, and so stands still half of the time, until this is dropped.
+/// Alternates SIGSTOP and SIGCONT until dropped, so that a process is paused half of the time.
 #[derive(Debug)]
 pub struct HalfStopped {
     over: Arc<AtomicBool>,
@@ -202,16 +202,16 @@ pub struct HalfStopped {
 }
 
 impl HalfStopped {
-    /// Begins. No other code may wait for the process meanwhile.
+    /// Starts pausing the child `pid`. No other code may reap it meanwhile.
     ///
     /// # Errors
-    /// There is no shell to resume it if this program is killed.
+    /// If the watchdog's shell cannot be started.
     pub fn start(pid: Pid) -> Result<Self> {
         let watch = ResumeWatch::start(&[pid.as_raw_nonzero().get()])?;
         let over = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&over);
         let thread = thread::spawn(move || {
-            // The process is our child and is not waited for while this runs, so the id is its own.
+            // The process is our child and is not reaped while this runs, so its PID cannot be reused.
             let send = |signal| kill_process(pid, signal);
             while !seen.load(Ordering::Relaxed) {
                 let stopped = send(Signal::STOP);
@@ -229,15 +229,15 @@ impl HalfStopped {
 impl Drop for HalfStopped {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Relaxed);
-        // One that panicked has ended, too; the watch resumes the node.
+        // If the thread panicked, the watchdog still resumes the node.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-/// Waits for the end of a process that may be another's child; whether it has ended in this time.
+/// Waits up to `limit` for a process to exit, and returns whether it did. It need not be our child.
 pub fn await_end(pid: i32, limit: Duration) -> bool {
     let since = Instant::now();
-    // One that its parent has not asked about yet has ended all the same.
+    // A zombie counts as exited.
     while Status::of(pid).is_some_and(|status| !status.has_ended()) {
         if limit < since.elapsed() {
             return false;

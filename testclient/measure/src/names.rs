@@ -1,9 +1,8 @@
 //! The names of numbered keys.
 //!
-//! A key is four bytes of its number, four that no other set of keys has, and as many more as its length asks for. Two
-//! runs at once against the same servers must not write each other's keys, also with the same seed: so what tells sets
-//! apart follows from the set *and* from a [`Mark`] that each run draws anew. Lengths and bytes of values follow from
-//! the seed alone. Deliberately not here: order and choice of keys.
+//! A key consists of a four-byte number, a four-byte tag for its key set, and filler up to its length. Concurrent runs
+//! against the same servers must not write each other's keys, even with the same seed, so the tag also depends on a
+//! random [`Mark`] per run. Values depend only on the seed. Deliberately not here: the order and choice of keys.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -12,22 +11,22 @@ use violet_client::Key;
 
 use crate::values::Random;
 
-/// Shortest key in bytes: number and mark.
+/// The shortest key: its number and its set's tag.
 pub const KEY_BYTES_MIN: usize = 8;
 /// Longest key in bytes, that of the protocol.
 pub const KEY_BYTES_MAX: usize = 32;
 
-/// What a run's keys have and those of no other run, whatever their seeds.
+/// A per-run nonce that keeps the keys of different runs apart, even with equal seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark(u64);
 
 impl Mark {
-    /// Of a run that begins.
+    /// Draws the nonce for a new run.
     pub fn fresh() -> Self {
         Self(RandomState::new().hash_one(std::process::id()))
     }
 
-    /// Draws of names that only this run makes.
+    /// A random generator for key names, seeded by both `seed` and this run's nonce.
     pub fn random(self, seed: u64) -> Random {
         Random::new(Random::new(seed).next() ^ self.0)
     }
@@ -44,18 +43,18 @@ impl KeyNames {
     /// The names of a set of a run; sets of different seeds have different keys. `bytes` is the length of each.
     ///
     /// # Panics
-    /// If that is not 8 to 32: settings are checked before.
+    /// If `bytes` is not 8 to 32. Settings are validated earlier.
     pub fn new(mark: Mark, set_seed: u64, bytes: usize) -> Self {
         assert!((KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&bytes), "keys of {bytes} bytes");
         Self { bytes, ..Self::tagged(mark.random(set_seed).next() as u32) }
     }
 
-    /// The shortest names of a set that the caller has told from others by this tag.
+    /// Eight-byte keys for a set whose unique tag the caller chooses.
     pub fn tagged(tag: u32) -> Self {
         Self { tag, bytes: KEY_BYTES_MIN }
     }
 
-    /// The key of a number, of which the last four bytes count.
+    /// The key for the low 32 bits of `number`.
     pub fn key(&self, number: u64) -> Key {
         let mut bytes = [0; KEY_BYTES_MAX];
         bytes[..4].copy_from_slice(&(number as u32).to_le_bytes());
@@ -65,7 +64,7 @@ impl KeyNames {
             for word in bytes[KEY_BYTES_MIN..].chunks_mut(size_of::<u64>()) {
                 word.copy_from_slice(&random.next().to_le_bytes());
             }
-            // A raw key is padded with zeros, and a protobuf one is not: the last byte is never one.
+            // Raw keys are zero-padded and protobuf keys are not, so the last byte must not be zero.
             bytes[self.bytes - 1] |= 1;
         }
         Key::parse(&bytes[..self.bytes]).expect("8 to 32 bytes are a legal key")

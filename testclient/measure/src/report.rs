@@ -1,5 +1,4 @@
-//! What a person reads while something runs: one line on a terminal that is written again and again. And what stands
-//! in front of a result.
+//! The progress line on the terminal, and the header of a result.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,7 +21,7 @@ impl Progress {
         Self { terminal: io::stderr().is_terminal(), dirty: false }
     }
 
-    /// Shows what goes on at this moment; nothing unless a person watches.
+    /// Replaces the progress line. Does nothing unless standard error is a terminal.
     pub fn show(&mut self, text: &str) {
         if self.terminal {
             let text: String = shown(text).chars().take(100).collect();
@@ -33,7 +32,7 @@ impl Progress {
         }
     }
 
-    /// Removes the rewriting line, so that ordinary output can follow.
+    /// Removes the progress line, so that ordinary output can follow.
     pub fn clear(&mut self) {
         if std::mem::take(&mut self.dirty) {
             violet_cli_support::eprint!("\r\x1b[K");
@@ -47,7 +46,7 @@ impl Progress {
     }
 }
 
-/// The setting of a run, as it stands in front of every result file.
+/// The run's settings and environment, for the header of a result file.
 #[derive(Clone, Debug, Serialize)]
 pub struct Preamble {
     program: &'static str,
@@ -60,7 +59,7 @@ pub struct Preamble {
 }
 
 impl Preamble {
-    /// Notes the moment and the machine.
+    /// Captures the time, the command line and the load average.
     pub fn new(seed: u64, servers: &[std::net::SocketAddr]) -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         Self {

@@ -1,8 +1,7 @@
-//! Which of the listed servers hold a key, for clients that ask those and no others.
+//! Client-side routing: finds a listed server that is a replica of a key.
 //!
-//! The table is learned once, from the first server that tells it: for the length of a cell on a healthy cluster that
-//! is as good as new, and a server that is asked wrongly passes the request on. Members that are not on the list are
-//! not asked.
+//! The routing table is fetched once, from the first server that returns it. On a healthy cluster it stays valid for
+//! the length of a grid cell, and servers forward misrouted requests anyway. Unlisted members get no requests.
 
 use std::net::SocketAddr;
 
@@ -12,20 +11,20 @@ use violet_client::{Client, Format, Key};
 
 use crate::values::Random;
 
-/// The way to the holders of keys.
+/// Maps keys to their replicas in the server list.
 pub struct Routes {
     placement: Placement,
     format: Format,
     servers: usize,
-    /// The place on the list of each member of the table.
+    /// Each member's index in the server list, if it is listed.
     places: Vec<Option<usize>>,
 }
 
 impl Routes {
-    /// Asks the servers, one after the other, until one tells which server holds which key.
+    /// Fetches the routing table from the first server that returns one.
     ///
     /// # Errors
-    /// One sentence, when none does.
+    /// If the client cannot be created or no server returns a table.
     pub fn learn(servers: &[SocketAddr], format: Format) -> Result<Self> {
         let client = Client::new(servers.to_vec())?;
         let mut client = client.with_format(format);
@@ -46,7 +45,8 @@ impl Routes {
         ))
     }
 
-    /// The place on the list of the server to ask; a random one where no holder is listed.
+    /// The index of a listed replica of `key`: the first for a write, a random one for a read. If none is listed, a
+    /// random server.
     pub fn server(&self, key: &Key, is_write: bool, random: &mut Random) -> usize {
         let key = stored_key(self.format, key);
         let replicas = self.placement.replicas(key.as_bytes());

@@ -5,8 +5,9 @@
 //! that peak, or failures pass [`FAILURE_SHARE_MAX`]. The rate of the peak is then looked at more closely, between its
 //! neighbours. After a rate that was too much, the servers are given time to work off their queues ([`crate::calm`]).
 //!
-//! A step that was not served well says something about the servers only if the generator did its part. One that it
-//! spoiled is made once more; if it does so again, the search ends, since what lies beyond would be its own limit.
+//! A step that misses its rate says something about the servers only if the generator kept up. If the generator was the
+//! bottleneck, the step is *spoiled* and repeated once. If that happens again, the search ends, because higher rates
+//! would measure only the generator.
 
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
@@ -19,22 +20,22 @@ use violet_results::result::Phase;
 
 /// How far goodput falls below the peak when servers are overwhelmed.
 const COLLAPSED_SHARE: f64 = 0.1;
-/// Share of the slots that may be skipped.
+/// The fraction of skipped requests above which the generator counts as the bottleneck.
 const SKIPPED_SHARE_MAX: f64 = 0.01;
-/// Share of requests that may fail.
+/// The fraction of failed requests above which the servers count as overwhelmed.
 const FAILURE_SHARE_MAX: f64 = 0.01;
 
 /// How a search is done.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct SearchPlan {
-    /// What each step is but for its rate; its seconds are those of one step.
+    /// The template for each step. The search sets the rate; `seconds` is the length of one step.
     pub step: PhasePlan,
     /// The first rate, in requests a second.
     pub from_rate: f64,
     /// No rate above this is tried.
     pub to_rate: f64,
-    /// From one rate to the next.
+    /// The ratio between consecutive rates.
     pub factor: f64,
 }
 
@@ -49,25 +50,26 @@ impl Default for SearchPlan {
     }
 }
 
-/// What was found.
+/// The result of a saturation search.
 #[derive(Clone, Debug)]
 pub struct Found {
     /// All steps, in the order of their rates, one group.
     pub phases: Vec<Phase>,
     /// The largest goodput, in good answers a second.
     pub peak_goodput: f64,
-    /// The rate at which it was reached.
+    /// The offered rate at the peak goodput.
     pub peak_rate: f64,
     /// The first rate at which the servers were overwhelmed, and how that showed.
     pub overwhelmed: Option<(f64, String)>,
-    /// Why the search ended before it found that.
+    /// Why the search ended early, if it did.
     pub unfinished: Option<String>,
 }
 
-/// Searches. `observer` sees each step as it runs and may stop it, which ends the search, as `stop` does.
+/// Runs a saturation search. `observer` sees each step as it runs and may stop it, which ends the search, as `stop`
+/// does.
 ///
 /// # Errors
-/// One sentence about what is wrong with the plan, or that there are no sockets.
+/// If the plan is invalid or a socket fails.
 pub fn search(plan: &SearchPlan, keys: &mut Keys, stop: &Stop, observer: Observer<'_>) -> Result<Found> {
     let calm = Calm::new(&keys.target.servers, keys.target.format)?;
     let make = &mut |step: &PhasePlan| {
@@ -82,15 +84,15 @@ pub fn search(plan: &SearchPlan, keys: &mut Keys, stop: &Stop, observer: Observe
     search_with(plan, make, &mut || calm.wait(stop))
 }
 
-/// Makes a step of a search; whether it was stopped early, which ends the search.
+/// Runs one step. The bool is true if it was stopped early, which ends the search.
 type Make<'a> = &'a mut dyn FnMut(&PhasePlan) -> Result<(Phase, bool)>;
-/// Waits until the servers have worked off what is left of a step.
+/// Waits until the servers have drained a step's backlog.
 type Settle<'a> = &'a mut dyn FnMut() -> Result<()>;
 
-/// Searches with steps that the caller makes.
+/// Runs a saturation search in which `make` executes each step.
 ///
 /// # Errors
-/// One sentence about what is wrong with the plan, or why a step could not be made.
+/// If the plan is invalid, or `make` or `settle` fails.
 pub fn search_with(plan: &SearchPlan, make: Make<'_>, settle: Settle<'_>) -> Result<Found> {
     plan.check()?;
     let mut search = Search {
@@ -109,7 +111,7 @@ pub fn search_with(plan: &SearchPlan, make: Make<'_>, settle: Settle<'_>) -> Res
     };
     while search.too_much.is_empty() && search.found.unfinished.is_none() {
         search.climb()?;
-        // The neighbours of the peak are a factor away; the middle is worth a look on both sides.
+        // Refine the peak by trying the geometric midpoint to each neighbouring rate.
         let (middle, peak) = (plan.factor.sqrt(), search.found.peak_rate);
         for rate in [peak / middle, peak * middle] {
             search.step(rate)?;
@@ -128,24 +130,24 @@ struct Search<'a> {
     found: Found,
     /// The largest rate that was served well.
     served_up_to: f64,
-    /// Rates that were too much, and how that showed.
+    /// The rates that overwhelmed the servers, each with the symptom.
     too_much: Vec<(f64, String)>,
 }
 
-/// What a step says.
+/// How the servers coped with one step's rate.
 enum Judgement {
-    /// Nearly all was answered well and in time.
+    /// Nearly all requests were answered correctly and in time.
     Served,
-    /// Not so, but neither had goodput fallen nor did requests fail.
+    /// The rate was missed, but goodput did not collapse and few requests failed.
     Strained,
     /// The servers were overwhelmed, and how that showed.
     TooMuch(String),
-    /// Nothing about the servers, and why.
+    /// The generator was the bottleneck, for this reason, so the step is inconclusive.
     Spoiled(String),
 }
 
 impl Search<'_> {
-    /// Raises the rate until it is too much.
+    /// Raises the rate until the servers are overwhelmed or the search cannot continue.
     fn climb(&mut self) -> Result<()> {
         let mut rate = self.plan.from_rate.max(self.served_up_to * self.plan.factor);
         while self.too_much.is_empty() && self.found.unfinished.is_none() {
@@ -162,7 +164,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Makes a step, once more if it was spoiled; why it says nothing, if it does not.
+    /// Runs one step, and repeats it once if the generator was the bottleneck. Returns the reason if it was both times.
     fn step(&mut self, rate: f64) -> Result<Option<String>> {
         let mut spoiled = None;
         for _ in 0..2 {
@@ -187,7 +189,7 @@ impl Search<'_> {
             return Ok(None);
         }
         let Some((phase, why)) = spoiled else { return Ok(None) };
-        // What was answered well counts, even if the generator was the limit.
+        // The goodput still counts towards the peak, although the generator was the bottleneck.
         self.note(rate, phase, Judgement::Strained);
         Ok(Some(why))
     }
@@ -249,10 +251,10 @@ impl Search<'_> {
 }
 
 impl SearchPlan {
-    /// Whether everything is in its range.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the field and what would be right.
+    /// If a setting is invalid. The message names the field and its valid values.
     pub fn check(&self) -> Result<()> {
         let place = &self.step.name;
         if !(1.01..=10.0).contains(&self.factor) {

@@ -1,4 +1,4 @@
-//! UDP sockets for making load, on Linux: large buffers that are checked, batches in and out, bursts in one message.
+//! Linux UDP sockets for load generation: large buffers whose granted size is checked, batched I/O, and GSO.
 //!
 //! [`Inbox`] takes up to [`BATCH`] datagrams with one `recvmmsg`. [`Outbox`] sends runs of datagrams of
 //! one length, either with `sendmmsg`, each a message of its own, or packed with `UDP_SEGMENT`: one
@@ -20,9 +20,9 @@ use socket2::{Domain, Socket, Type};
 
 /// Most datagrams in one call.
 pub const BATCH: usize = 64;
-/// What is asked of the kernel for each buffer, in bytes: 10,082 datagrams of 100 bytes, 504 of 10 KB.
+/// The size requested for each socket buffer. It holds 10,082 datagrams of 100 bytes, 504 of 10 KB.
 pub const BUFFER_BYTES: usize = 4 << 20;
-/// Most bytes in one message, its headers not counted: 65,507 with room for them.
+/// The most payload bytes in one GSO message. This leaves room for headers below the UDP limit of 65,507.
 const MESSAGE_BYTES_MAX: usize = 65_000;
 
 /// A socket, and the receive buffer that the kernel granted it, in payload terms (the kernel itself reports
@@ -38,12 +38,12 @@ pub struct Opened {
 /// Opens a socket on a port of loopback, 0 for any, with buffers of [`BUFFER_BYTES`] if they can be had.
 ///
 /// # Errors
-/// As the system says, typically that the port is taken.
+/// If the socket cannot be opened or bound, typically because the port is taken.
 pub fn open(port: u16) -> io::Result<Opened> {
     open_at(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
 }
 
-/// The same on any address of this machine.
+/// Like [`open`], but binds the given local address.
 ///
 /// # Errors
 /// As [`open`].
@@ -57,7 +57,7 @@ pub fn open_at(address: IpAddr, port: u16) -> io::Result<Opened> {
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES);
     }
     if address.is_ipv6() {
-        // It also reaches servers of IPv4, whatever the system's usual way is.
+        // A dual-stack socket also reaches IPv4 servers, whatever the system's default is.
         socket.set_only_v6(false)?;
     }
     socket.bind(&SocketAddr::from((address, port)).into())?;
@@ -65,7 +65,7 @@ pub fn open_at(address: IpAddr, port: u16) -> io::Result<Opened> {
     Ok(Opened { socket: socket.into(), receive_buffer_bytes })
 }
 
-/// Memory for one batch of datagrams, used again and again. `S` is the kind of address to note.
+/// Reusable buffers for one `recvmmsg` call. `S` is the type of the source addresses.
 pub struct Inbox<S> {
     memory: Vec<u8>,
     slot_bytes: usize,
@@ -74,7 +74,7 @@ pub struct Inbox<S> {
 }
 
 impl<S: SockaddrLike + Copy> Inbox<S> {
-    /// Room for datagrams of up to `slot_bytes`; longer ones are cut, and then wrong in their length.
+    /// Allocates buffers for datagrams of up to `slot_bytes`. Longer ones are truncated.
     pub fn new(slot_bytes: usize) -> Self {
         Self {
             memory: vec![0; BATCH * slot_bytes],
@@ -87,7 +87,7 @@ impl<S: SockaddrLike + Copy> Inbox<S> {
     /// Replaces the contents by what has arrived, and says how many datagrams that is.
     ///
     /// # Errors
-    /// As `recvmmsg`; nothing waiting is no error but zero.
+    /// If `recvmmsg` fails. An empty queue returns `Ok(0)`.
     pub fn receive(&mut self, socket: RawFd, flags: MsgFlags) -> io::Result<usize> {
         self.received.clear();
         let mut slots = self.memory.chunks_exact_mut(self.slot_bytes);
@@ -109,19 +109,19 @@ impl<S: SockaddrLike + Copy> Inbox<S> {
     }
 }
 
-/// How a run of datagrams leaves.
+/// Whether consecutive datagrams are sent with GSO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packing {
     /// Each datagram is a message of its own, up to [`BATCH`] of them in a call.
     Single,
-    /// Runs of datagrams of one length are one message each.
+    /// Consecutive datagrams of equal length form one GSO message.
     Segments,
 }
 
-/// Sends runs of datagrams; its headers are used again and again.
+/// Reusable headers for `sendmmsg`.
 pub struct Outbox<S> {
     headers: MultiHeaders<S>,
-    /// With room to say how long the segments of a message are.
+    /// Headers with control message space for the GSO segment size.
     packed_headers: MultiHeaders<S>,
 }
 
@@ -206,12 +206,12 @@ pub fn segment_bytes<S>(message: &RecvMsg<'_, '_, S>) -> usize {
     coalesced.unwrap_or(message.bytes).max(1)
 }
 
-/// How many datagrams of this length one message takes.
+/// How many datagrams of this length fit into one GSO message.
 pub fn segments_max(datagram_bytes: usize) -> usize {
     (MESSAGE_BYTES_MAX / datagram_bytes.max(1)).clamp(1, BATCH)
 }
 
-/// Whether this kernel cuts packed bursts: tried once, with two datagrams to a socket of our own.
+/// Whether the kernel supports UDP GSO. Tests it by sending two datagrams between our own loopback sockets.
 pub fn can_pack() -> bool {
     let try_once = || -> io::Result<()> {
         let (from, to) = (open(0)?.socket, open(0)?.socket);
@@ -224,7 +224,7 @@ pub fn can_pack() -> bool {
 /// Sends a run of datagrams of `datagram_bytes` each on a connected socket.
 ///
 /// # Errors
-/// As the system says; `ConnectionRefused` when no server listens any more.
+/// If sending fails; `ConnectionRefused` when no server listens any more.
 pub fn send_run(
     outbox: &mut Outbox<()>,
     socket: &UdpSocket,

@@ -1,9 +1,9 @@
-//! What one engine, or several over the same time, counted: how requests ended, how long they took, and odd datagrams.
+//! The statistics of one or more generator threads: request outcomes, latencies and unexpected datagrams.
 //!
-//! Counts and latencies are kept by operation and by the server that was asked; the sums are made when they are read. A
-//! latency is that of an answer. How long unanswered requests were waited for is kept apart, and is part of every
-//! percentile that is told ([`Spread`]). Tails of closed loops say less than those of an open loop and cannot be
-//! compared with them: a slow server also slows the asking.
+//! Counts and latencies are kept per operation and per target server, and summed when read. The waiting time of
+//! timed-out requests is kept separately from reply latencies, but is included in reported percentiles ([`Spread`]).
+//! Tail latencies of closed and open loops are not comparable, because in a closed loop a slow server also slows the
+//! clients (coordinated omission).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,24 +15,24 @@ use violet_results::packed::Packed;
 use violet_results::result::{Counts, Latency, Oddities, Operation, ServerShare};
 use violet_results::spread::Spread;
 
-/// What is asked, as far as counting tells it apart.
+/// The operation types that have separate statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Store.
+    /// PUT requests.
     Put,
-    /// Read.
+    /// GET requests.
     Get,
-    /// Forget.
+    /// REMOVE requests.
     Remove,
-    /// Forget everything, signs of life.
+    /// WIPEOUT requests and liveness checks.
     Other,
 }
 
 impl Kind {
-    /// All of them, in their order.
+    /// All kinds, in declaration order.
     pub const ALL: [Self; 4] = [Self::Put, Self::Get, Self::Remove, Self::Other];
 
-    /// As it stands in results.
+    /// The operation's name in result files.
     pub fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -43,56 +43,56 @@ impl Kind {
     }
 }
 
-/// Of one operation.
+/// The statistics of one operation type.
 #[derive(Clone, Debug, Default)]
 pub struct OfOperation {
-    /// How many and how they ended.
+    /// Request counts by outcome.
     pub counts: Counts,
     /// Answers by status.
     pub statuses: BTreeMap<Status, u64>,
-    /// From the intended time to the answer.
+    /// Latency from the scheduled send time, which corrects for coordinated omission.
     pub corrected: Latency,
-    /// From the first datagram to the answer.
+    /// Latency from the first attempt.
     pub raw: Latency,
-    /// From the latest datagram before the answer.
+    /// Latency from the last attempt before the reply.
     pub last_try: Latency,
-    /// From the intended time to when a request was given up.
+    /// For unanswered requests, the time from the scheduled send time to the final timeout.
     pub unanswered: Latency,
 }
 
-/// Of one server, as the one that was asked first.
+/// The statistics of the requests sent to one server, whichever server replied.
 #[derive(Clone, Debug, Default)]
 pub struct OfServer {
-    /// How many and how they ended.
+    /// Request counts by outcome.
     pub counts: Counts,
-    /// Corrected, and how long unanswered ones were waited for.
+    /// The time from each request's scheduled start to its reply or final timeout.
     pub latency: Latency,
 }
 
 /// Counts of one run; those of several threads add up.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// By [`Kind`]; nothing of what was never asked.
+    /// Statistics indexed by [`Kind`]; `None` for an operation that was never sent.
     pub operations: [Option<Box<OfOperation>>; 4],
-    /// By index of the server.
+    /// Statistics indexed by server.
     pub servers: Vec<OfServer>,
-    /// What belongs to no operation: skipped slots, and datagrams from nowhere.
+    /// Counts that belong to no operation: skipped requests, and datagrams that match no in-flight request.
     pub loose: Counts,
-    /// Of the skipped slots, those that were left out because the thread itself was too late.
+    /// The requests that were skipped because the generator thread fell behind schedule.
     pub skipped_late: u64,
-    /// Answers, whatever they say, that came while requests were still being started.
+    /// Replies of any status that arrived within the measurement window.
     pub answers_in_window: u64,
-    /// Those of them that are as they should be.
+    /// Correct replies that arrived within the measurement window.
     pub good_in_window: u64,
-    /// Those of them that say "success".
+    /// "Success" replies that arrived within the measurement window.
     pub successes_in_window: u64,
-    /// Answers of which the request had been sent more than once, and one had come before: normal after a retry.
+    /// Extra replies to requests that were retried and already answered. They are normal.
     pub surplus: u64,
     /// Protobuf replies without an explicit error code, at which every client before 2021 fails.
     pub unreadable_by_proto2: u64,
-    /// Most requests that share a datagram; 1 = none do.
+    /// The most requests per datagram; 1 means no batching.
     pub batch: usize,
-    /// Where some do, the datagrams that left.
+    /// The number of datagrams sent. It is counted only with batching.
     pub shared_datagrams: u64,
     /// Datagrams that the kernel refused to take.
     pub send_failures: u64,
@@ -100,29 +100,29 @@ pub struct Tally {
     pub without_version: u64,
     /// Replies from an address that is not on the list.
     pub elsewhere: u64,
-    /// The first such address.
+    /// The first unlisted address from which a reply came.
     pub stranger: Option<std::net::SocketAddr>,
     /// The longest wait that an "overloaded" answer asked for, in milliseconds.
     pub overload_wait_ms_max: i32,
-    /// From when a request was due to when it left.
+    /// The send delay: from a request's scheduled time to its first attempt.
     pub lateness: Latency,
-    /// From the first request to the end of the window.
+    /// The actual length of the measurement window.
     pub window: Duration,
-    /// Processor time of the threads that made the load, over the window, without that in which they only waited.
+    /// The CPU time of the generator threads during the window, minus recorded busy-waiting.
     pub busy: Duration,
-    /// How many threads that were.
+    /// The number of generator threads.
     pub threads: usize,
     /// Smallest receive buffer that the kernel granted, in bytes; `None` before there is a socket.
     pub receive_buffer_bytes: Option<usize>,
 }
 
 impl Tally {
-    /// Nothing counted of this many servers.
+    /// Creates empty statistics for `servers` servers.
     pub fn new(servers: usize) -> Self {
         Self { servers: vec![OfServer::default(); servers], ..Self::default() }
     }
 
-    /// The counts of an operation, from the first that is asked on.
+    /// The statistics of an operation type, created on first use.
     pub fn of(&mut self, kind: Kind) -> &mut OfOperation {
         self.operations[kind as usize].get_or_insert_default()
     }
@@ -171,7 +171,7 @@ impl Tally {
         pairs.filter_map(|(kind, operation)| operation.as_deref().map(|operation| (kind, operation)))
     }
 
-    /// All counts.
+    /// The counts summed over all operations, including those that belong to none.
     pub fn counts(&self) -> Counts {
         let mut counts = self.loose;
         self.asked().for_each(|(_, operation)| counts.add(&operation.counts));
@@ -185,21 +185,22 @@ impl Tally {
         statuses
     }
 
-    /// One latency of all operations.
+    /// Merges the histogram that `of` selects across all operations.
     pub fn latency(&self, of: impl Fn(&OfOperation) -> &Latency) -> Latency {
         let mut sum = Latency::new();
         self.asked().for_each(|(_, operation)| sum.add(of(operation)));
         sum
     }
 
-    /// From first datagram to answer, or to when the request was given up.
+    /// The latency distribution of all requests: replies measured from the first attempt, plus the waits that timed
+    /// out.
     pub fn patience(&self) -> Spread {
         let mut sum = Spread::default();
         self.asked().for_each(|(_, operation)| sum.add(&operation.raw, &operation.unanswered));
         sum
     }
 
-    /// The operations as they stand in a result.
+    /// The per-operation statistics in the result file's format.
     pub fn result_operations(&self, format: Format) -> BTreeMap<String, Operation> {
         let of = |operation: &OfOperation| Operation {
             counts: operation.counts,
@@ -212,7 +213,7 @@ impl Tally {
         self.asked().map(|(kind, operation)| (kind.name().to_owned(), of(operation))).collect()
     }
 
-    /// What else was odd, as it stands in a result.
+    /// The counts of anomalies in the result file's format.
     pub fn oddities(&self) -> Oddities {
         Oddities {
             overload_wait_ms_max: self.overload_wait_ms_max,
@@ -225,7 +226,7 @@ impl Tally {
         }
     }
 
-    /// The servers as they stand in a result.
+    /// The per-server statistics in the result file's format.
     pub fn result_servers(&self, servers: &[std::net::SocketAddr]) -> Vec<ServerShare> {
         let share = |(server, of): (&std::net::SocketAddr, &OfServer)| ServerShare {
             server: server.to_string(),
@@ -245,7 +246,7 @@ impl Tally {
         per_second(self.successes_in_window, self.window)
     }
 
-    /// Share of the datagrams that were sent again.
+    /// The fraction of attempts that were retries.
     pub fn retry_share(&self) -> f64 {
         let Counts { datagrams, sent, .. } = self.counts();
         datagrams.saturating_sub(sent) as f64 / datagrams.max(1) as f64
@@ -275,7 +276,7 @@ fn per_second(count: u64, window: Duration) -> f64 {
     if window.is_zero() { 0.0 } else { count as f64 / window.as_secs_f64() }
 }
 
-/// A tally as it stands in a result file.
+/// The summary of a [`Tally`] in a result file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TallyRecord {
     requests: u64,
@@ -300,7 +301,7 @@ pub struct TallyRecord {
 }
 
 impl TallyRecord {
-    /// The numbers of a tally.
+    /// Summarizes a tally.
     pub fn of(tally: &Tally, format: Format) -> Self {
         let counts = tally.counts();
         let patience = tally.patience();

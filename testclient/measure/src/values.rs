@@ -1,4 +1,4 @@
-//! Contents that follow from a key and a version, and the small random generator behind them.
+//! Deterministic values derived from a key and a version, and the small random generator behind them.
 //!
 //! A value is a stream of mixed words that starts from (seed, key, version), so the bytes that a GET
 //! must return can be made again instead of being remembered: checking costs no memory and about a
@@ -18,9 +18,9 @@ impl Random {
         Self(mix(seed ^ GAMMA))
     }
 
-    /// A seed that no two runs share.
+    /// A new random seed.
     pub fn fresh_seed() -> u64 {
-        // Short enough to be typed again.
+        // A 32-bit seed is short enough to retype on the command line.
         u64::from(RandomState::new().hash_one(0) as u32)
     }
 
@@ -42,30 +42,30 @@ impl Random {
     }
 }
 
-/// How long the values of a run are.
+/// The distribution of value sizes in a run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Sizes {
-    /// All of this many bytes.
+    /// Every value has this many bytes.
     Fixed(usize),
     /// From 1 byte to this many, as the 2019 clients draw them (to 1,000).
     UpTo(usize),
-    /// From the first to the second.
+    /// Uniform between these sizes, inclusive.
     Between(usize, usize),
     /// Log-normal, cut off at both ends.
     LogNormal {
-        /// Half of the values are shorter.
+        /// The median size in bytes.
         median: f64,
-        /// Deviation of the natural logarithm.
+        /// The standard deviation of the size's natural logarithm.
         sigma: f64,
-        /// The longest; the shortest has one byte.
+        /// The largest size. The smallest is one byte.
         bytes_max: usize,
     },
-    /// One of these, read once for the length of the program.
+    /// Drawn from a list, which is loaded once and never freed.
     Listed(&'static [u16]),
 }
 
 impl Sizes {
-    /// The longest that can occur.
+    /// The largest possible size.
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Fixed(bytes) | Self::UpTo(bytes) | Self::Between(_, bytes) => bytes,
@@ -74,8 +74,8 @@ impl Sizes {
         }
     }
 
-    /// The same lengths where none may be longer than this, if that can be had: what is drawn from a distribution
-    /// without an end is cut off there.
+    /// Limits sizes to `bytes_max`. A log-normal distribution is clamped there; any other gives `None` if it exceeds
+    /// it.
     pub fn up_to(self, bytes_max: usize) -> Option<Self> {
         match self {
             Self::LogNormal { median, sigma, .. } => Some(Self::LogNormal { median, sigma, bytes_max }),
@@ -83,7 +83,7 @@ impl Sizes {
         }
     }
 
-    /// The length that belongs to a drawn word.
+    /// Maps 64 random bits to a size.
     fn bytes_of(self, word: u64) -> usize {
         match self {
             Self::Fixed(bytes) => bytes,
@@ -98,7 +98,7 @@ impl Sizes {
     }
 }
 
-/// A normal number (mean 0, deviation 1) from a drawn word, by the method of Box and Muller.
+/// Maps 64 random bits to a standard normal number (Box-Muller).
 fn normal(word: u64) -> f64 {
     let scale = (1u64 << 32) as f64;
     let (radius, turn) = ((((word >> 32) + 1) as f64) / scale, (word & 0xffff_ffff) as f64 / scale);
@@ -110,11 +110,11 @@ fn normal(word: u64) -> f64 {
 pub struct Contents {
     seed: u64,
     sizes: Sizes,
-    /// What values are cut from, behind a first word that tells them apart; random words without it.
+    /// If set, values are slices of this text whose first eight bytes depend on key and version. Otherwise they are
+    /// random.
     text: Option<&'static [u8]>,
 }
 
-/// Bytes of a word.
 const WORD: usize = size_of::<u64>();
 
 impl Contents {
@@ -123,7 +123,7 @@ impl Contents {
         Self { seed: mix(seed), sizes, text: None }
     }
 
-    /// The same, cut from a text that is at least as long as the longest value.
+    /// Makes the values slices of `text`, which must be at least as long as the longest value.
     pub fn cut_from(self, text: &'static [u8]) -> Self {
         assert!(self.sizes.bytes_max() <= text.len(), "the caller takes texts that are long enough");
         Self { text: Some(text), ..self }

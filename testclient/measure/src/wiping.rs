@@ -1,4 +1,4 @@
-//! Whether servers may be wiped: a measurement destroys no keys of others.
+//! Decides whether servers may be wiped, so that a measurement does not destroy someone else's keys.
 //!
 //! Servers that are no Violet nodes cannot say whether they are empty. They are wiped, as the course's graders always
 //! have.
@@ -10,20 +10,19 @@ use clap::Args;
 use serde_json::Value;
 use violet_client::{Client, Format, Operation, Reply, Status, servers};
 
-/// The server list of a cluster that ends with the command that runs beside it, as `violet cluster -- COMMAND` names
-/// it.
+/// The environment variable in which `violet cluster -- COMMAND` passes the server list of its temporary cluster.
 const ENDING_CLUSTER: &str = "VIOLET_ENDING_CLUSTER";
 
-/// What may be forgotten on a set of servers.
+/// Whether a command may wipe a set of servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wiping {
-    /// Everything, at any time.
+    /// The servers may be wiped at any time.
     Allowed,
-    /// Everything, because the servers were empty; they are to be left empty, too.
+    /// The servers may be wiped because they were empty. They must also be left empty.
     FoundEmpty,
-    /// Nothing but the command's own keys: a server held some before, or none has said.
+    /// Only the command's own keys may be removed, because a server already held keys or none replied.
     Forbidden {
-        /// Of the server that holds the most; `None` when no server answered, as busy ones may not.
+        /// The largest key count of any server; `None` if no server replied, as can happen under load.
         keys: Option<u64>,
     },
 }
@@ -37,15 +36,15 @@ pub struct WipeArguments {
 }
 
 impl Wiping {
-    /// Asks the servers what they hold, unless the person has allowed it or they end with this command.
+    /// Asks the servers whether they hold keys, unless the user has allowed wiping or the cluster is temporary.
     ///
     /// # Errors
-    /// A sentence, when no socket can be opened.
+    /// If a socket cannot be opened.
     pub fn learn(servers: &[SocketAddr], format: Format, is_allowed: bool) -> Result<Self> {
         if is_allowed || end_with_this_command(servers) {
             return Ok(Self::Allowed);
         }
-        // A server of one generation does not answer the other.
+        // A server may understand only one of the two wire formats.
         for format in [format, if format == Format::Raw { Format::Protobuf } else { Format::Raw }] {
             let replies =
                 Client::new(servers.to_vec())?.with_format(format).poll(servers, Operation::GetStats);
@@ -66,7 +65,7 @@ impl Wiping {
         !matches!(self, Self::Forbidden { .. })
     }
 
-    /// Why they are not, for the person.
+    /// If wiping is forbidden, a message that tells the user why.
     pub fn refusal(self) -> Option<String> {
         let Self::Forbidden { keys } = self else { return None };
         let why = keys.map_or("no server reports whether it holds keys".to_owned(), |keys| {

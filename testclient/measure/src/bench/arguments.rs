@@ -91,10 +91,10 @@ fn parse_setting(text: &str) -> Result<String, &'static str> {
 }
 
 impl BenchArguments {
-    /// The violet binary, as a whole path.
+    /// The absolute path of the violet binary.
     ///
     /// # Errors
-    /// One sentence, when there is none.
+    /// If the binary does not exist.
     pub fn program(&self) -> Result<PathBuf> {
         let program = match &self.violet {
             Some(path) => path.clone(),
@@ -111,10 +111,10 @@ impl BenchArguments {
         path::absolute(&program).with_context(|| program.display().to_string())
     }
 
-    /// The folder for logs, as a whole path. It is made if it is not there.
+    /// Creates the log directory if necessary, and returns its absolute path.
     ///
     /// # Errors
-    /// One sentence that names it.
+    /// If the directory cannot be created.
     pub fn directory(&self) -> Result<PathBuf> {
         let made = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
         made.with_context(|| self.dir.display().to_string())
@@ -142,13 +142,13 @@ impl BenchArguments {
         self.seed.unwrap_or_else(Random::fresh_seed)
     }
 
-    /// How many rounds there are and how long a sample takes, where nothing else was said: `whole`, or `quick`.
+    /// The number of rounds and the sample duration. The defaults are `whole`, or `quick` with `--quick`.
     pub fn effort(&self, whole: (u32, Duration), quick: (u32, Duration)) -> (u32, Duration) {
         let (rounds, sample) = if self.quick { quick } else { whole };
         (self.rounds.unwrap_or(rounds), self.sample_ms.map_or(sample, Duration::from_millis))
     }
 
-    /// A line about the settings of Violet nodes, for the page; nothing if they have none.
+    /// The report's line about `--set` options; empty if there are none.
     pub fn settings_line(&self) -> String {
         if self.settings.is_empty() {
             String::new()
@@ -157,10 +157,10 @@ impl BenchArguments {
         }
     }
 
-    /// Prints what was found, and writes it to the files that were named.
+    /// Prints the report, and writes the `--json` and `--markdown` files.
     ///
     /// # Errors
-    /// One sentence that names the file.
+    /// If standard output or a file cannot be written.
     pub fn publish(&self, page: &str, record: &impl Serialize) -> Result<()> {
         let printed = write_out(page.as_bytes()).map_err(Error::msg);
         if let Some(path) = &self.json {

@@ -15,7 +15,7 @@ use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
 use super::contents::{Contents, HEAD_BYTES, KEY_BYTES, KeyText};
 use super::memcached::{self, Frame, Piece};
 
-/// How a server on UDP is spoken to.
+/// The wire protocol of a UDP server under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dialect {
     /// Datagrams of the raw format, which come back as they are.
@@ -37,7 +37,7 @@ impl From<Format> for Dialect {
     }
 }
 
-/// What is asked.
+/// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Read a key.
@@ -46,31 +46,31 @@ pub enum Kind {
     Put,
 }
 
-/// What a reply must fit, and which of its datagrams have come.
+/// A sent request, as needed to check its reply, and which datagrams of the reply have arrived.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked {
-    /// What was asked.
+    /// The operation of a request.
     pub kind: Kind,
-    /// For which key.
+    /// The key's index.
     pub key: u32,
     /// A bit for each datagram of the reply that was seen.
     pub pieces_seen: u16,
 }
 
-/// How a datagram answers a request.
+/// The result of checking a reply datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// As it must.
+    /// The reply is complete and correct.
     Right,
     /// Incomplete: more datagrams must follow, or a batch reply omitted the entry.
     Partial,
     /// The server is overloaded and says so.
     Refused,
-    /// With another status, length or value.
+    /// The reply has the wrong status, length or value.
     Wrong,
 }
 
-/// Writes and checks for one dialect, one value size and one connection.
+/// Encodes requests and checks replies for one dialect, one value size and one connection.
 #[derive(Clone, Debug)]
 pub struct Codec {
     dialect: Dialect,
@@ -81,18 +81,18 @@ pub struct Codec {
     put: Template,
 }
 
-/// A request with the places that differ.
+/// An encoded request, with the offsets of the fields to patch.
 #[derive(Clone, Debug)]
 struct Template {
     bytes: Vec<u8>,
     key_at: usize,
     head_at: Option<usize>,
-    /// Where the checked payload begins, in the envelope.
+    /// The offset of the checksummed payload in a protobuf envelope.
     payload_at: usize,
 }
 
 const MARK_ID: MessageId = MessageId(*b"vbeniiiiIIIIIIII");
-/// Index and PUT of the value in a template, found again as `HEADhead`.
+/// The placeholder key index and PUT number of a template's value. They spell `HEADhead`, so a search finds them.
 const MARK_VALUE: (u32, u32) = (u32::from_le_bytes(*b"HEAD"), u32::from_le_bytes(*b"head"));
 const MARK_KEY: KeyText = *b"kkkkkkkkKKKKKKKKkkkkkkkkKKKKKKKK";
 
@@ -135,7 +135,7 @@ impl Codec {
         self.template(kind).bytes.len()
     }
 
-    /// Bytes that a datagram with a reply has at most.
+    /// An upper bound on the length of a reply datagram.
     pub fn reply_bytes_max(&self) -> usize {
         self.put.bytes.len() + 64
     }
@@ -198,7 +198,7 @@ impl Codec {
         (*prefix == self.prefix).then(|| number.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)))?
     }
 
-    /// Whether a running number fits what a reply carries of it.
+    /// Whether the number `carried` by a reply matches request `number`. memcached carries only the low 16 bits.
     pub fn is_number(&self, number: u64, carried: u64) -> bool {
         match self.dialect {
             Dialect::Memcached => u64::from(number as u16) == carried,
@@ -268,7 +268,7 @@ fn course_template(format: Format, contents: &Contents, kind: Kind) -> Template 
     let mut bytes = Vec::new();
     encode_request(&Request { format, id: MARK_ID, operation }, &mut bytes);
     let payload_at = match Envelope::parse(&bytes) {
-        // Behind the payload stand the checksum and its tag.
+        // The checksum and its tag follow the payload.
         Some(envelope) => bytes.len() - mem::size_of::<u64>() - 1 - envelope.payload.len(),
         None => 0,
     };

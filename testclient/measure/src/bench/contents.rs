@@ -1,4 +1,4 @@
-//! Keys and values of a measurement, made from numbers instead of being kept.
+//! Benchmark keys and values, computed from indexes instead of being stored.
 //!
 //! A key is 32 octal digits that follow from its index, so every protocol can carry it and no table
 //! of keys competes with the server for the cache. A value starts with its key's index and a running number
@@ -22,17 +22,17 @@ const NAME_SUFFIX_BYTES_MIN: usize = 8;
 const TTL_SECONDS: u32 = 3_600;
 /// The shortest value of [`Shape::MixedItems`].
 const MIXED_BYTES_MIN: f64 = 100.0;
-/// How many value lengths it has.
+/// The number of value lengths in [`Shape::MixedItems`].
 const LENGTHS: usize = 64;
 
-/// What is stored.
+/// The form of a workload's keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// Keys of 32 bytes, and values of one length.
     Plain,
     /// Names of 40 to 60 bytes, with a TTL.
     Items,
-    /// Such items, with lengths that are log-uniform from 100 bytes to the given one. A key keeps its length.
+    /// Like `Items`, with value lengths that are log-uniform from 100 bytes to the given one. A key keeps its length.
     MixedItems,
 }
 
@@ -60,7 +60,7 @@ impl Contents {
         }
     }
 
-    /// The same keys in another shape.
+    /// Switches to `shape`, keeping the keys.
     #[must_use]
     pub fn with_shape(mut self, shape: Shape) -> Self {
         if shape == Shape::MixedItems {
@@ -126,7 +126,7 @@ impl Contents {
         key
     }
 
-    /// The bytes that make a value that of this key, and of this PUT.
+    /// The first bytes of a value: its key's index and the PUT's number.
     pub fn head(index: u32, put: u32) -> [u8; HEAD_BYTES] {
         let mut head = [0; HEAD_BYTES];
         head[..4].copy_from_slice(&index.to_le_bytes());
@@ -146,7 +146,7 @@ impl Contents {
         bytes.len() == self.value_bytes_of(index) && self.fits(index, 0, bytes)
     }
 
-    /// Whether these bytes can stand at this place of a value of this key.
+    /// Whether `bytes` match a value of this key at offset `at`, ignoring the PUT number.
     pub fn fits(&self, index: u32, at: usize, bytes: &[u8]) -> bool {
         let Some(expected) = self.body.get(at..at + bytes.len()) else { return false };
         let key_part = index.to_le_bytes();

@@ -15,13 +15,13 @@ use crate::sockets::{self, BATCH, Outbox};
 
 /// Fits any GRO message. The extra bytes spread the slots over cache sets.
 const SLOT_BYTES: usize = (64 << 10) + 320;
-/// How often it looks whether the process that started it is still there.
+/// How often an idle server checks whether its parent process is still alive.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Serves until the parent process is gone.
 ///
 /// # Errors
-/// One sentence, when the port cannot be had or receiving fails.
+/// If the port cannot be bound or the socket fails.
 pub fn serve(port: u16, offload: bool) -> Result<bool> {
     let opened = sockets::open(port).with_context(|| format!("echo: port {port}"))?;
     let socket = opened.socket;

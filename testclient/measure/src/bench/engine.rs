@@ -1,9 +1,9 @@
-//! `generator`: the load engine of this program beside the bare generator of `bench`, both on one processor, both
-//! asking the same minimal store on another.
+//! The `generator` command: compares the full load engine with the bare generator of `bench`. Both run on one CPU,
+//! against the same minimal store on another.
 //!
-//! Rounds are interleaved, and the ratio is taken within each. The bare generator keeps no account of keys, never sends
-//! again, and checks that a value is one of its key; the engine does all that a `load` does. Both keep as many requests
-//! under way, half of them GETs.
+//! Rounds are interleaved, and the ratio is taken within each. The bare generator tracks no versions, never retries,
+//! and checks only that a value belongs to its key; the engine does all that a `load` does. Both keep the same number
+//! of requests in flight, half of them GETs.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use std::io::{self, Write};
@@ -35,7 +35,7 @@ use crate::workload::{Keys, Target};
 
 /// The engine must reach this share of the bare generator's rate.
 const SHARE_MIN: f64 = 0.8;
-/// Keys of each.
+/// The number of keys that each generator uses.
 const KEYS: u32 = 100_000;
 /// How long the store has to answer its first request.
 const START_LIMIT: Duration = Duration::from_secs(10);
@@ -60,23 +60,23 @@ pub struct GeneratorArguments {
     pub port: u16,
 }
 
-/// One measurement: good answers a second, and processor time of this thread for each.
+/// One measurement: replies per second, and the generator's CPU time per reply.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     per_second: f64,
     cpu_us: f64,
 }
 
-/// Measures; whether the engine reaches its share.
+/// Compares the two generators. Returns whether the median ratio of their rates reaches the required minimum.
 ///
 /// # Errors
-/// One sentence about what keeps it from being measured.
+/// If the store cannot be started, pinning or a socket fails, or a reply is wrong.
 pub fn run(arguments: &GeneratorArguments) -> Result<bool> {
     let processors = Processors::choose(&[], &[])?;
     let server = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port));
     let store = StoreProcess::start(arguments.port)?;
     processors::pin_process(store.child.id(), &processors.server)?;
-    // The engine's thread inherits this.
+    // The engine's thread inherits this CPU affinity.
     processors::pin_this_thread(&processors.client)?;
     let contents = BareContents::new(1, arguments.value_bytes as usize);
     let codec = Codec::new(Dialect::Raw, contents, 1);
@@ -121,11 +121,11 @@ pub fn run(arguments: &GeneratorArguments) -> Result<bool> {
 }
 
 fn say(text: &str) {
-    // The reader may have seen enough, as `head` has.
+    // The reader may have closed the pipe, as `head` does.
     let _ = writeln!(io::stdout(), "{text}");
 }
 
-/// The bare generator, for a while or until its keys are stored.
+/// Measures the bare generator for `duration`. With `None`, only preloads its keys and returns zeros.
 fn bare(
     arguments: &GeneratorArguments,
     codec: &Codec,
@@ -157,7 +157,7 @@ fn bare(
     })
 }
 
-/// The load engine.
+/// Measures the load engine for one phase.
 fn engine(plan: &PhasePlan, keys: &mut Keys) -> Result<Sample> {
     let (phase, tally) = run_phase_counted(plan, keys, &mut |_| ControlFlow::Continue(()))?;
     if 0 < phase.counts.wrong {
@@ -184,13 +184,13 @@ impl StoreProcess {
 
 impl Drop for StoreProcess {
     fn drop(&mut self) {
-        // It may have ended already.
+        // Killing fails harmlessly if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Asks until the store answers.
+/// Polls the store until it replies, for at most [`START_LIMIT`].
 fn await_store(codec: &Codec, server: SocketAddr) -> Result<()> {
     let mut random = Random::new(1);
     let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;

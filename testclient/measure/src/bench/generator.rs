@@ -1,12 +1,11 @@
 //! The load generator of the measurements: one thread, a few connected sockets, batches in and out.
 //!
-//! Every request has a running number on its socket; its entry lies in a ring at that number, so a reply
-//! finds it by an index and the oldest unanswered request is always known. *Closed*: as many requests as
-//! the window says are under way; the thread sleeps when nothing has come. *Open*: requests are due at
-//! fixed times, whatever the replies do, and latency counts from the time a request was *due*, so a server
-//! that stalls is charged for all that queued up meanwhile; the thread never sleeps, since the system's
-//! timer would be later than a whole queue is long. Requests that fall due together leave together, GETs
-//! and PUTs each as one run of equal length ([`crate::sockets::send_run`]).
+//! Requests are numbered per socket and stored in a ring at that number, so a reply is matched by indexing and the
+//! oldest unanswered request is always known. A *closed* loop keeps a fixed window of requests in flight and sleeps
+//! when idle. An *open* loop sends at fixed times, regardless of replies, and measures latency from the *scheduled*
+//! time, so a stalled server is charged for everything that queued up. It never sleeps, because the timer's wake-up
+//! delay would exceed the queueing time. Requests that are due together are sent together, GETs and PUTs each as one
+//! run of equal-length datagrams ([`crate::sockets::send_run`]).
 //!
 //! Deliberately not here: retries. A request without a reply after [`PATIENCE`] is lost and counted.
 
@@ -28,25 +27,25 @@ use super::plan::SOCKETS;
 use crate::sockets::{self, BATCH, Inbox, Outbox, Packing};
 use crate::values::Random;
 
-/// After this long a request counts as lost; queues of 4 MiB are emptied in a tenth of it.
+/// The timeout after which a request counts as lost. A 4 MiB socket queue drains in a tenth of it.
 pub const PATIENCE: Duration = Duration::from_millis(250);
-/// Longest sleep while nothing comes; lost requests are looked for as often.
+/// The longest idle sleep, and the interval between timeout checks.
 const SLEEP: Duration = Duration::from_millis(5);
-/// Requests per socket that are kept in mind, counted from the oldest that is open: in a closed load, too,
-/// one reply may be late while all others come. memcached's ids have 16 bits.
+/// The requests tracked per socket, counted from the oldest unanswered one. It exceeds the window, because one reply
+/// may be late while all others arrive. memcached's IDs limit it to 16 bits.
 const RING: usize = 1 << 16;
-/// How many unanswered PUTs of a filling are sent again before the server is given up.
+/// A preload fails after more than this many lost or refused PUTs.
 const FILL_RETRIES_MAX: usize = 100_000;
 
 /// When requests are made.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// This many are under way, all sockets together.
+    /// A closed loop with a fixed number of requests in flight.
     Closed {
-        /// The window.
+        /// The number of requests in flight across all sockets.
         window: usize,
     },
-    /// This many a second, evenly.
+    /// An open loop at a constant rate.
     Open {
         /// Requests a second.
         rate: f64,
@@ -62,9 +61,9 @@ pub struct Load {
     pub sockets: usize,
     /// When requests are made.
     pub pace: Pace,
-    /// How they leave.
+    /// Whether requests are sent with GSO.
     pub packing: Packing,
-    /// Seed of the draws.
+    /// The seed for choosing operations and keys.
     pub seed: u64,
 }
 
@@ -76,7 +75,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Evenly spread, this many a second.
+    /// Spaces `rate` requests per second evenly.
     pub fn new(rate: f64) -> Self {
         Self { nanos_per_request: 1e9 / rate.max(1e-3) }
     }
@@ -94,7 +93,7 @@ impl Schedule {
 
 #[derive(Clone, Copy)]
 struct Entry {
-    /// As it stands on the wire.
+    /// The request number on the wire; see [`wire_number`].
     number: u64,
     since_nanos: u64,
     asked: Asked,
@@ -107,7 +106,7 @@ struct Port {
     ring: Vec<Entry>,
     /// The number of the next request; numbers count up from 0 on every port.
     next: u64,
-    /// No request before this one is open.
+    /// All requests with a lower number are answered or lost.
     oldest: u64,
     open: usize,
     gets: Vec<u8>,
@@ -120,8 +119,8 @@ impl Port {
         &mut self.ring[slot]
     }
 
-    /// Closes requests at the old end: those that are answered or older than the limit, or any if there is no room for
-    /// a new request. Calls back for each that is lost.
+    /// Advances `oldest` past finished requests. An unanswered request is passed to `on_lost` if it started before
+    /// `lost_before_nanos` or the ring is full.
     fn sweep(&mut self, lost_before_nanos: u64, mut on_lost: impl FnMut(Asked)) {
         while self.oldest < self.next {
             let is_full = self.ring.len() as u64 <= self.next - self.oldest;
@@ -140,8 +139,7 @@ impl Port {
     }
 }
 
-/// A load that is running. Ports and entries live as long as it does, so that warming up and measuring are
-/// one stream.
+/// A running load. Its sockets and in-flight requests carry over from the warm-up to the measurement.
 pub struct Generator<'a> {
     codec: &'a Codec,
     mix: Mix,
@@ -165,7 +163,7 @@ impl<'a> Generator<'a> {
     /// Opens the sockets.
     ///
     /// # Errors
-    /// As the system says.
+    /// If a socket cannot be opened.
     pub fn new(codec: &'a Codec, mix: Mix, load: Load) -> io::Result<Self> {
         let mut tally = Tally::new();
         let mut ports = Vec::with_capacity(load.sockets);
@@ -208,7 +206,7 @@ impl<'a> Generator<'a> {
     /// Puts all keys of a [`Mix::Fill`].
     ///
     /// # Errors
-    /// One sentence, when the server does not take them.
+    /// If a socket fails, a PUT fails, or too many are lost.
     pub fn fill(&mut self) -> Result<()> {
         loop {
             let now_nanos = self.now_nanos();
@@ -229,7 +227,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Receives, sends, and sleeps if there was nothing to do and the pace allows. Whether there was.
+    /// Receives and sends once, and returns whether there was any work. If not, a closed loop sleeps first.
     fn turn(&mut self, now_nanos: u64) -> io::Result<bool> {
         let received = self.receive()?;
         let sent = match self.load.pace {
@@ -272,7 +270,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// One batch from every socket.
+    /// Receives and checks one batch from every socket. Returns the number of datagrams.
     fn receive(&mut self) -> io::Result<usize> {
         let mut count = 0;
         for index in 0..self.ports.len() {
@@ -282,7 +280,7 @@ impl<'a> Generator<'a> {
                 continue;
             }
             count += received;
-            // One look at the clock for the batch: what is in it came before.
+            // One clock reading serves the whole batch, since all its datagrams have already arrived.
             let now_nanos = self.now_nanos();
             let port = &mut self.ports[index];
             for (datagram, _) in self.inbox.datagrams() {
@@ -327,7 +325,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Writes a request into the port's runs.
+    /// Registers a request and appends it to the GET or PUT send buffer of socket `index`.
     fn write(&mut self, index: usize, kind: Kind, key: u32, since_nanos: u64) {
         self.puts = self.puts.wrapping_add(u32::from(kind == Kind::Put));
         let port = &mut self.ports[index];
@@ -384,7 +382,7 @@ impl<'a> Generator<'a> {
         let now_nanos = self.now_nanos();
         let due = self.schedule.due_by(now_nanos).saturating_sub(self.scheduled);
         let count = due.min((BATCH * self.ports.len()) as u64) as usize;
-        // Bursts go to the sockets in turn: packed, one socket's share of a burst is one message.
+        // Bursts go to the sockets round-robin. With GSO, a socket's equal-length requests share a message.
         let share = count.div_ceil(self.ports.len());
         let mut left = count;
         while 0 < left {
@@ -462,8 +460,7 @@ pub fn with_bursts<T>(
     measure(&mut Generator::new(&codec, mix, load)?)
 }
 
-/// The number on the wire: it differs between the sockets of a run, and its low bits are those of the
-/// number on the socket.
+/// Makes a per-socket request number unique across sockets by putting the socket's index in the top 16 bits.
 fn wire_number(port: usize, number: u64) -> u64 {
     (port as u64) << 48 | number
 }

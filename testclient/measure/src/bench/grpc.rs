@@ -60,7 +60,7 @@ struct Connection {
     socket: TcpStream,
     input: Vec<u8>,
     output: Vec<u8>,
-    /// By stream ID.
+    /// The calls in flight, by stream ID.
     calls: HashMap<u32, Call>,
     next_stream: u32,
     /// The headers in HPACK's dynamic table, oldest first. They are too few to be evicted.

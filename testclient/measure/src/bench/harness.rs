@@ -35,9 +35,9 @@ pub fn interleave<T, I: IntoIterator>(
 /// How long the parts of a sample take.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// Before counting starts.
+    /// The unmeasured time at the start.
     pub warm_up: Duration,
-    /// Counted.
+    /// The measured time after the warm-up.
     pub measured: Duration,
 }
 
@@ -72,9 +72,9 @@ pub struct Measured<T> {
     pub tally: Tally,
     /// The actual measured time.
     pub elapsed: Duration,
-    /// The reading at its start.
+    /// The result of `read` at the start of the measured time.
     pub before: T,
-    /// The reading at its end.
+    /// The result of `read` at the end of the measured time.
     pub after: T,
 }
 

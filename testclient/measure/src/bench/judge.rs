@@ -1,4 +1,4 @@
-//! Holds the samples against what Violet must reach, and names the fastest server where that can be said.
+//! Checks the samples against Violet's performance targets, and names the fastest server if its lead is significant.
 //!
 //! A ratio is taken in each round between two samples of that round, so that what disturbs both cancels. Rounds in
 //! which other processes used the processors are left out as long as enough remain; a note says when they did not. A
@@ -12,19 +12,19 @@ use super::measure::Sample;
 use super::plan::{Cell, Group, MAIN_VALUE_BYTES, Target, block};
 use violet_results::statistics::Estimate;
 
-/// Rounds without disturbance that are enough to do without the others.
+/// Rounds disturbed by other processes are discarded if at least this many undisturbed ones remain.
 const QUIET_ROUNDS_MIN: usize = 6;
 
-/// What is compared of two samples.
+/// The metric on which two samples are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
-    /// Right answers a second.
+    /// Correct replies per second.
     Rate,
     /// The median latency.
     P50,
-    /// The 99th percentile.
+    /// The p99 latency.
     P99,
-    /// The server's processor time for an answer.
+    /// The server's CPU time per correct reply.
     Cpu,
 }
 
@@ -39,50 +39,50 @@ impl Measure {
     }
 }
 
-/// Which side of a target is the good one.
+/// Whether the target is a lower or an upper bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// This or more.
+    /// The ratio must be at least the target.
     AtLeast,
-    /// This or less.
+    /// The ratio must be at most the target.
     AtMost,
 }
 
-/// One thing that Violet must reach.
+/// A performance target: a bound on the ratio of one metric between two benchmark cells.
 #[derive(Clone, Debug)]
 pub struct Goal {
-    /// In words.
+    /// The goal's description in reports.
     pub what: String,
-    /// The cell whose figure is divided.
+    /// The ID of the numerator's cell.
     pub cell: String,
-    /// The cell that it is divided by.
+    /// The ID of the denominator's cell.
     pub by: String,
-    /// The figure.
+    /// The metric to compare.
     pub measure: Measure,
-    /// The good side.
+    /// Whether the target is a lower or an upper bound.
     pub wanted: Wanted,
-    /// The least that must be reached.
+    /// The bound that the ratio must meet.
     pub target: f64,
-    /// What is hoped for.
+    /// The stretch target for the ratio.
     pub moonshot: f64,
 }
 
-/// How a ratio stands to a limit.
+/// Whether a measured ratio meets a bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// Surely on the good side.
+    /// The whole confidence interval meets the bound.
     Reached,
-    /// Surely not.
+    /// The whole confidence interval misses the bound.
     Missed,
-    /// The interval holds the limit, or is of too few rounds.
+    /// The confidence interval contains the bound, or there were too few rounds.
     Undecided,
     /// One of its cells was not measured.
     NotMeasured,
 }
 
 impl Verdict {
-    /// As it stands in tables.
+    /// The verdict's text in tables.
     pub fn word(self) -> &'static str {
         match self {
             Self::Reached => "reached",
@@ -92,7 +92,7 @@ impl Verdict {
         }
     }
 
-    /// Of an interval.
+    /// Compares a ratio's confidence interval with `limit`.
     pub fn of(ratio: Option<&Estimate>, wanted: Wanted, limit: f64) -> Self {
         let Some(ratio) = ratio else { return Self::NotMeasured };
         let (is_good, is_bad) = match wanted {
@@ -107,30 +107,30 @@ impl Verdict {
     }
 }
 
-/// A goal with what was found.
+/// A goal with its measured ratio and verdicts.
 #[derive(Clone, Debug, Serialize)]
 pub struct Judged {
-    /// In words.
+    /// The goal's description in reports.
     pub what: String,
-    /// The two cells.
+    /// The IDs of the numerator's and the denominator's cell.
     pub cells: [String; 2],
     /// The ratio over the rounds.
     pub ratio: Option<Estimate>,
     /// Whether a larger ratio is better.
     pub larger_is_better: bool,
-    /// The least that must be reached.
+    /// The bound that the ratio must meet.
     pub target: f64,
-    /// What is hoped for.
+    /// The stretch target for the ratio.
     pub moonshot: f64,
-    /// Against the target.
+    /// The verdict for `target`.
     pub verdict: Verdict,
-    /// Against the hope.
+    /// The verdict for `moonshot`.
     pub moonshot_verdict: Verdict,
-    /// What must be known to read the ratio; empty when nothing.
+    /// Caveats about the measurement, if any.
     pub notes: Vec<String>,
 }
 
-/// What the median is taken of: the quiet samples if they are enough, else all.
+/// A cell's undisturbed samples if there are enough of them, otherwise all its samples.
 pub fn usable<'a>(samples: &'a [Sample], cell: &str) -> Series<'a, Sample> {
     let all = Series::of(samples, |sample| sample.cell == cell);
     let quiet = Series::of(samples, |sample| sample.cell == cell && !sample.is_disturbed);
@@ -175,7 +175,7 @@ pub fn judge(samples: &[Sample], goal: &Goal) -> Judged {
     }
 }
 
-/// What must be known to read a ratio, in few words each.
+/// Short caveats for a ratio, such as a busy machine, a saturated generator or lost requests.
 fn notes(samples: &[Sample], goal: &Goal, is_quiet: bool) -> Vec<String> {
     let mut notes = Vec::new();
     if goal.cell.starts_with(Group::Overload.name()) {
@@ -183,7 +183,7 @@ fn notes(samples: &[Sample], goal: &Goal, is_quiet: bool) -> Vec<String> {
             estimate(samples, &goal.cell, |sample| sample.sent_per_second),
             estimate(samples, &goal.by, |sample| sample.answered_per_second),
         );
-        // The generator may not have been able to offer all of it.
+        // The generator may not have reached the planned overload, so report the actual factor.
         let times = sent.zip(peak).map(|(sent, peak)| format!("sent {:.1} x", sent.median / peak.median));
         notes.extend(times);
     }
@@ -196,7 +196,7 @@ fn notes(samples: &[Sample], goal: &Goal, is_quiet: bool) -> Vec<String> {
         if 0 < limited {
             notes.push(format!("generator-limited: {place}, {limited} of {}", of_cell().count()));
         }
-        // No ratio can be taken of these.
+        // A sample without replies gives no meaningful ratio.
         let silent = of_cell().filter(|sample| sample.answered_per_second == 0.0).count();
         if 0 < silent {
             notes.push(format!("no replies: {place}, {silent} of {}", of_cell().count()));
@@ -209,7 +209,8 @@ fn notes(samples: &[Sample], goal: &Goal, is_quiet: bool) -> Vec<String> {
     notes
 }
 
-/// Which of the cells of one group and value size is the fastest; a sentence.
+/// A sentence that names the cell with the highest throughput, or says why there is no winner. The cells must share a
+/// group and value size.
 pub fn fastest(samples: &[Sample], cells: &[Cell]) -> Option<String> {
     let rate = |cell: &Cell| estimate(samples, &cell.id(), |sample| sample.answered_per_second);
     let mut rated: Vec<(&Cell, Estimate)> =
@@ -226,7 +227,7 @@ pub fn fastest(samples: &[Sample], cells: &[Cell]) -> Option<String> {
     })
 }
 
-/// What Violet must reach, as far as this program measures it.
+/// Violet's performance targets for this benchmark.
 pub fn goals() -> Vec<Goal> {
     let mut goals = Vec::new();
     let main = |group, target| id(group, MAIN_VALUE_BYTES, target, None);
@@ -251,7 +252,7 @@ pub fn goals() -> Vec<Goal> {
         for (value_bytes, least, moonshot) in
             [(100, at_100, moonshot_at_100), (1_000, 1.6, 2.5), (10_000, 1.6, 2.5)]
         {
-            // No server's buffer may overflow.
+            // The window must be small enough that no server's receive buffer overflows.
             let group = if value_bytes <= 100 { Group::SmallWindow } else { Group::Saturation };
             let of = |target| id(group, value_bytes, target, None);
             let what = format!("{layout} / memcached UDP, {value_bytes} B");

@@ -10,46 +10,46 @@ use hdrhistogram::Histogram;
 use super::codec::Kind;
 use crate::values::Random;
 
-/// Longest latency that is told apart.
+/// The upper bound of the latency histograms. Longer latencies are clamped.
 const LATENCY_MAX: Duration = Duration::from_secs(10);
 
 /// A load that goes on until it is told to stop.
 pub trait Stream {
-    /// Goes on for this long.
+    /// Generates load for `duration`.
     ///
     /// # Errors
-    /// As the system says; a server that has gone refuses.
+    /// If a socket fails, for example with `ConnectionRefused` after the server has exited.
     fn run(&mut self, duration: Duration) -> io::Result<()>;
-    /// Waits for what is under way, without new requests; what does not come in time is lost.
+    /// Waits for in-flight requests without sending new ones. Those that time out count as lost.
     ///
     /// # Errors
     /// As [`Self::run`].
     fn drain(&mut self) -> io::Result<()>;
-    /// What was counted.
+    /// The load's statistics so far.
     fn tally(&mut self) -> &mut Tally;
-    /// The UDP ports of the load's sockets, for the kernel's table of them.
+    /// The local UDP ports of the load's sockets, for looking up their drops in `/proc/net/udp`.
     fn local_ports(&self) -> Vec<u16>;
 }
 
 /// Which requests are made.
 #[derive(Clone, Debug)]
 pub enum Mix {
-    /// Random keys; this many GETs of a hundred requests, the others PUTs.
+    /// GETs and PUTs of uniformly random keys.
     Random {
         /// Number of keys.
         keys: u32,
-        /// GETs of a hundred.
+        /// The percentage of GETs; the rest are PUTs.
         get_percent: u32,
     },
     /// A PUT of every key, again until it is acknowledged.
     Fill {
         /// Number of keys.
         keys: u32,
-        /// The first that has not been sent.
+        /// The first key that has not been sent.
         next: u32,
-        /// Those that were lost.
+        /// The keys whose PUT was lost or refused and must be retried.
         again: Vec<u32>,
-        /// How often something was lost.
+        /// The total number of lost or refused PUTs.
         losses: usize,
     },
 }
@@ -77,7 +77,7 @@ impl Mix {
         }
     }
 
-    /// A filling must put this key again.
+    /// Queues a key for another PUT, if this is a [`Mix::Fill`].
     pub fn on_lost(&mut self, key: u32) {
         if let Self::Fill { again, losses, .. } = self {
             *losses += 1;
@@ -86,10 +86,10 @@ impl Mix {
     }
 }
 
-/// What was counted, from the beginning of the measured time on.
+/// A load's statistics since the end of the warm-up.
 #[derive(Clone, Debug)]
 pub struct Tally {
-    /// Right answers.
+    /// Correct replies.
     pub answered: u64,
     /// Requests sent.
     pub sent: u64,
@@ -99,20 +99,20 @@ pub struct Tally {
     pub wrong: u64,
     /// Answers that said "overloaded".
     pub refused: u64,
-    /// Datagrams that belonged to no open request: late or doubled.
+    /// Datagrams that matched no in-flight request, such as late or duplicate replies.
     pub stray: u64,
     /// Nanoseconds from when a request was sent, or due, to its right answer.
     pub latency: Histogram<u64>,
     /// Nanoseconds from when a request was due to when it was sent; open loads only.
     pub lateness: Histogram<u64>,
-    /// Time in which a load that does not sleep had nothing to do.
+    /// The time spent in iterations without work, during which an open loop busy-waits.
     pub idle: Duration,
     /// Smallest receive buffer of the load's UDP sockets.
     pub receive_buffer_bytes: usize,
 }
 
 impl Tally {
-    /// Nothing counted.
+    /// Creates empty statistics.
     pub(super) fn new() -> Self {
         let histogram = || {
             let limit = LATENCY_MAX.as_nanos() as u64;
@@ -132,12 +132,12 @@ impl Tally {
         }
     }
 
-    /// Forgets what was counted; what is under way stays.
+    /// Resets the statistics after the warm-up. Requests in flight are not affected.
     pub fn begin_measuring(&mut self) {
         *self = Self { receive_buffer_bytes: self.receive_buffer_bytes, ..Self::new() };
     }
 
-    /// Counts a right answer.
+    /// Counts a correct reply with its latency.
     pub fn answer(&mut self, nanos: u64) {
         self.answered += 1;
         self.latency.saturating_record(nanos);

@@ -1,9 +1,8 @@
 //! One sample: a cell, loaded for about a second, with everything that was counted meanwhile.
 //!
-//! The load is warmed up, measured and drained. The server's processor time is read right at both ends of the
-//! measured time; everything else is read around it, since reading takes milliseconds. A sample says of itself
-//! when the generator was the limit and when others were busy. Deliberately not here: what samples mean
-//! together.
+//! The load is warmed up, measured and drained. The server's CPU time is read right at both ends of the measured time;
+//! everything else is read around it, since reading takes milliseconds. A sample records whether the generator was the
+//! bottleneck and whether other processes were busy. Deliberately not here: aggregating samples.
 
 use std::io;
 use std::time::Instant;
@@ -28,21 +27,21 @@ use crate::load::IdKind;
 use crate::machine;
 use crate::sockets::Packing;
 
-/// From this share of its processor on, the generator of a closed load is taken for the limit...
+/// Above this CPU utilization, a closed-loop generator counts as the bottleneck, unless the server is saturated too.
 const GENERATOR_SHARE_MAX: f64 = 0.95;
-/// ... unless the server uses this share of its own.
+/// The CPU utilization from which the server counts as saturated.
 const SERVER_SHARE_MIN: f64 = 0.95;
-/// From this shortfall on, the generator of an open load did not keep up.
+/// An open-loop generator that sends less than this fraction of the offered rate counts as the bottleneck.
 const SENT_SHARE_MIN: f64 = 0.98;
 /// Larger windows deepen the pipelines instead of opening more sockets. The largest window gives a depth of 64.
 const PIPELINES_MAX: usize = 256;
-/// Cores that others may use before a sample is marked.
+/// A sample is marked as disturbed if other processes use more than this many cores.
 pub const OTHERS_CORES_MAX: f64 = 0.25;
 
-/// What was seen of one cell in one round.
+/// The measurements of one cell in one round.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sample {
-    /// The cell.
+    /// The cell's ID.
     pub cell: String,
     /// The round, from 1.
     pub round: usize,
@@ -54,13 +53,13 @@ pub struct Sample {
     pub offered_per_second: Option<f64>,
     /// Requests a second that were sent.
     pub sent_per_second: f64,
-    /// Right answers a second.
+    /// Correct replies per second.
     pub answered_per_second: f64,
     /// Percentiles of the latency of right answers.
     pub latency_us: Latency,
-    /// The generator's own lateness, 99th percentile; open loads.
+    /// The generator's p99 send delay; open loops only.
     pub lateness_p99_us: Option<f64>,
-    /// Processor time of the server for each right answer.
+    /// The server's CPU time per correct reply.
     pub server_cpu_us_per_request: f64,
     /// Cores that the server used.
     pub server_cores: f64,
@@ -74,13 +73,13 @@ pub struct Sample {
     pub wrong: u64,
     /// Answers that said "overloaded".
     pub refused: u64,
-    /// Late or doubled datagrams.
+    /// Datagrams that matched no in-flight request, such as late or duplicate replies.
     pub stray: u64,
     /// Datagrams that the server's sockets dropped.
     pub server_drops: u64,
-    /// Of the generator's sockets.
+    /// Datagrams that the generator's sockets dropped.
     pub client_drops: u64,
-    /// Of all sockets of the machine, for want of buffer.
+    /// Datagrams dropped anywhere on the machine because a receive buffer was full.
     pub receive_buffer_errors: u64,
     /// Cores that all other processes used.
     pub others_cores: f64,
@@ -88,7 +87,7 @@ pub struct Sample {
     pub steal_share: f64,
     /// The one-minute load average.
     pub load_average: Option<f64>,
-    /// Whether others used more than [`OTHERS_CORES_MAX`].
+    /// Whether other processes used more than [`OTHERS_CORES_MAX`].
     pub is_disturbed: bool,
     /// The generator's smallest receive buffer.
     pub client_receive_buffer_bytes: Option<usize>,
@@ -99,11 +98,11 @@ pub struct Sample {
 pub struct Latency {
     /// The median.
     pub p50: f64,
-    /// Of a hundred, the slowest but one.
+    /// The p99 latency.
     pub p99: f64,
-    /// Of a thousand.
+    /// The p99.9 latency.
     pub p999: f64,
-    /// The slowest.
+    /// The maximum latency.
     pub max: f64,
 }
 
@@ -125,7 +124,7 @@ pub struct Bench {
     pub times: Times,
     /// When the run began.
     pub started: Instant,
-    /// Number of the next load; makes ids and draws differ.
+    /// Counts the loads started, so that each has its own request IDs and random seed.
     pub loads: u32,
 }
 
@@ -133,7 +132,7 @@ impl Bench {
     /// Puts every key into a server.
     ///
     /// # Errors
-    /// One sentence that names the server.
+    /// If the preload fails. The message names the server.
     pub fn fill(&mut self, server: &Running, cell: &Cell) -> Result<()> {
         let contents = Contents::new(self.seed, cell.value_bytes);
         let mix = Mix::fill(plan::keys(cell.value_bytes));
@@ -160,10 +159,10 @@ impl Bench {
         Load { server: server.address, sockets, pace, packing, seed: self.draws() }
     }
 
-    /// Takes a sample. `rate` is what saturates the server, for open loads.
+    /// Takes a sample. `rate` is the server's saturation throughput, which open loops need.
     ///
     /// # Errors
-    /// One sentence that names the cell.
+    /// If pinning or a socket fails, or an open loop lacks `rate`. The message names the cell.
     pub fn sample(
         &mut self,
         server: &Running,
@@ -269,14 +268,14 @@ impl Bench {
         let server_seconds = measured.after.server.saturating_sub(measured.before.server) as f64 / 1e9;
         let others_cores = between.others_nanos as f64 / between.elapsed.as_nanos() as f64;
         let generator_share = match offered {
-            // An open load spins; only what it had something to do counts.
+            // An open loop busy-waits, so only iterations with work count as utilization.
             Some(_) => 1.0 - tally.idle.as_secs_f64() / seconds,
             None => measured.after.own.saturating_sub(measured.before.own) as f64 / 1e9 / seconds,
         };
         let sent_per_second = per_second(tally.sent);
         let is_generator_limited = match offered {
             Some(rate) => sent_per_second < rate * SENT_SHARE_MIN,
-            // A generator that is busy beside a server that is busy only answers each reply at once.
+            // If the server is saturated too, a busy generator is merely reacting to each reply at once.
             None => {
                 let server_share =
                     server_seconds / seconds / self.processors.of_server(cell.pinning).len() as f64;
@@ -324,7 +323,7 @@ struct CpuNanos {
 
 #[cfg(test)]
 impl Sample {
-    /// A quiet sample with this rate, for tests of what is made of samples.
+    /// An undisturbed sample with this rate, for tests of the analysis.
     pub fn example(cell: &str, round: usize, rate: f64) -> Self {
         Self {
             cell: cell.to_owned(),

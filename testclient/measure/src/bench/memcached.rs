@@ -20,11 +20,11 @@ const REPLY_END: &[u8] = b"\r\nEND\r\n";
 /// The frame of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What the client chose, for all datagrams of the reply.
+    /// The client's request ID, repeated in every datagram of the reply.
     pub request: u16,
     /// Which datagram of the reply this is.
     pub sequence: u16,
-    /// Of how many.
+    /// The number of datagrams in the reply.
     pub datagrams: u16,
 }
 
@@ -54,14 +54,14 @@ pub fn set_text(key: &[u8], value: &[u8]) -> Vec<u8> {
     [b"set ", key, format!(" 0 0 {}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
 }
 
-/// How one datagram of a reply to GET compares with what must come.
+/// The result of checking one datagram of a GET reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// The value, or its last missing piece.
+    /// The datagram is correct and completes the reply.
     Complete,
-    /// A piece of it; others are missing.
+    /// The datagram is correct, but others are still missing.
     Partial,
-    /// Not what must come.
+    /// The datagram is incorrect or a duplicate.
     Wrong,
 }
 
@@ -90,7 +90,7 @@ pub fn check_get(
     if seen.count_ones() as usize == datagrams { Piece::Complete } else { Piece::Partial }
 }
 
-/// Whether a piece can stand at this place of the reply: head, value and end, one after the other.
+/// Whether `piece` matches the expected reply (header line, value, `END`) at offset `at`.
 fn fits_reply(contents: &Contents, key_index: u32, head: &[u8], at: usize, piece: &[u8]) -> bool {
     let value_end = head.len() + contents.value_bytes();
     let (head_part, rest) = piece.split_at(head.len().saturating_sub(at).min(piece.len()));

@@ -1,11 +1,12 @@
-//! `bench`: Violet beside a bare echo server, memcached, Redis and Valkey, under one generator, in one run.
+//! The `bench` command: compares Violet with a bare echo server, memcached, Redis and Valkey, using one generator in
+//! one run.
 //!
-//! Machines differ and are never quiet, so nothing here is worth more than a ratio: in every round all
-//! servers are measured one after the other ([`plan`]), ratios are taken within a round, and over the rounds
-//! they have a median and an interval ([`violet_results::statistics`]). [`judge`] holds them against what Violet must reach
-//! and names no winner where intervals overlap. The generator ([`generator`], [`ping`], [`pipelined`]) is not
-//! that of the other commands: it prepares what it can and packs its bursts, so that one of its processors
-//! can saturate the server on another. Deliberately not here: clusters (`grid`), instruction counts.
+//! Machines differ and are never quiet, so only ratios are meaningful: in every round all servers are measured one
+//! after the other ([`plan`]), ratios are taken within a round, and over the rounds they have a median and an interval
+//! ([`violet_results::statistics`]). [`judge`] checks them against Violet's targets and names no winner where intervals
+//! overlap. The generator ([`generator`], [`ping`], [`pipelined`]) is not that of the other commands: it uses request
+//! templates and GSO, so that on one CPU it can saturate the server on another. Deliberately not here: clusters
+//! (`grid`), instruction counts.
 
 mod arguments;
 mod children;
@@ -57,7 +58,7 @@ use violet_cli_support::manual::write_out;
 /// Runs the echo server until the process that started it is gone.
 ///
 /// # Errors
-/// One sentence, when it cannot serve.
+/// If the port cannot be bound or the socket fails.
 pub fn echo(arguments: &EchoArguments) -> Result<bool> {
     echo::serve(arguments.port, !arguments.no_offload)
 }
@@ -65,15 +66,15 @@ pub fn echo(arguments: &EchoArguments) -> Result<bool> {
 /// Runs the minimal store until the process that started it is gone.
 ///
 /// # Errors
-/// One sentence, when it cannot serve.
+/// If the port cannot be bound or the socket fails.
 pub fn store(arguments: &StoreArguments) -> Result<bool> {
     store::serve(arguments.port)
 }
 
-/// Measures. True when nothing was answered wrongly.
+/// Runs the benchmark and prints its report, or only lists the groups. Returns false if a sample had a wrong reply.
 ///
 /// # Errors
-/// One sentence about what is wrong with the command line, or keeps a server from being measured.
+/// If an argument is invalid, a server cannot be measured, or the report cannot be written.
 pub fn run(arguments: &BenchArguments) -> Result<bool> {
     if arguments.list {
         let line = |group: plan::Group| format!("{:<14}{}\n", group.name(), group.describe());

@@ -1,8 +1,7 @@
 //! One request at a time: the load that measures a server without other clients.
 //!
-//! One connected socket, a blocking `send`, a blocking `recv` and nothing between them, so that what is
-//! measured is two trips through the kernel and the server. Over TCP [`super::redis`] does it with a window
-//! of one.
+//! One connected socket, a blocking `send`, a blocking `recv` and nothing between them, so that what is measured is two
+//! trips through the kernel and the server. Over TCP [`super::pipelined`] does the same with a window of one.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
@@ -14,7 +13,7 @@ use super::load::{Mix, Stream, Tally};
 use crate::sockets;
 use crate::values::Random;
 
-/// The load.
+/// A UDP load with one request in flight.
 pub struct Ping<'a> {
     codec: &'a Codec,
     mix: Mix,
@@ -31,7 +30,7 @@ impl<'a> Ping<'a> {
     /// Opens the socket.
     ///
     /// # Errors
-    /// As the system says.
+    /// If a socket cannot be opened.
     pub fn new(codec: &'a Codec, mix: Mix, server: SocketAddr, seed: u64) -> io::Result<Self> {
         let opened = sockets::open(0)?;
         opened.socket.connect(server)?;
@@ -51,7 +50,7 @@ impl<'a> Ping<'a> {
         })
     }
 
-    /// Asks once; returns when the answer has come or is lost.
+    /// Sends one request and waits for its reply or timeout.
     fn ask(&mut self) -> io::Result<()> {
         let Some((kind, key)) = self.mix.draw(&mut self.random) else { return Ok(()) };
         self.number += 1;

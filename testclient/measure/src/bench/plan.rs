@@ -1,9 +1,9 @@
 //! What is measured: the cells of a run, in groups that can be chosen.
 //!
-//! A *cell* is one server under one load. Cells of one value size form a block, since they share
-//! started and filled servers; in every round all cells of a block are measured once, one after the other, in
-//! an order that turns with the round. So whatever disturbs the machine disturbs the servers alike, and ratios
-//! are taken within a round. Deliberately not here: how a cell is run and what is made of the figures.
+//! A *cell* is one server under one load. Cells of one value size form a block, since they share started and filled
+//! servers; in every round all cells of a block are measured once, one after the other, in an order that rotates with
+//! each round. So whatever disturbs the machine disturbs the servers alike, and ratios are taken within a round.
+//! Deliberately not here: how a cell is run and the analysis of the samples.
 
 use anyhow::{Result, anyhow, bail};
 use serde::Serialize;
@@ -25,37 +25,37 @@ pub const VALUE_SIZES: [usize; 4] = [8, 100, 1_000, 10_000];
 pub const MAIN_VALUE_BYTES: usize = 100;
 /// The batch size and pipeline depth of [`Group::Batches`].
 const BATCH: usize = 16;
-/// What is offered in the overload, as a multiple of what saturates.
+/// The offered rate of the overload cells, as a multiple of the saturation throughput.
 pub const OVERLOAD_FACTOR: f64 = 4.0;
 
-/// Cells that belong together.
+/// A benchmark scenario, whose cells `--only` selects together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Group {
-    /// A closed loop whose bursts are packed, half GETs.
+    /// A closed loop with GSO and 50 % GETs.
     Saturation,
-    /// The same with a window that fits the default receive buffer of a server that asks for no other.
+    /// Like `Saturation`, with a window that fits the kernel's default receive buffer.
     SmallWindow,
-    /// The same with 95 % GETs.
+    /// A closed loop with the small window and 95 % GETs.
     MostlyGet,
-    /// The same as the first, with a generator that sends every request as a message of its own.
+    /// A closed loop with the small window and 50 % GETs, sent without GSO.
     PlainClient,
-    /// Open loads at shares of what saturates.
+    /// Open loops at 50, 80 and 95 % of the saturation throughput.
     OpenLoop,
     /// One request at a time.
     Unloaded,
-    /// An open load of four times what saturates.
+    /// An open loop at four times the saturation throughput.
     Overload,
-    /// One worker against four, all processors free.
+    /// One worker against four, without CPU pinning.
     Workers,
-    /// Many requests in one datagram, beside Redis.
+    /// Batch datagrams, compared with pipelines to Redis and Valkey.
     Batches,
-    /// PUTs alone, with the data on a disk and without.
+    /// Only PUTs, with and without persistence.
     Disk,
 }
 
 impl Group {
-    /// All of them, in the order of a round.
+    /// All groups, in the order in which a round runs them.
     pub const ALL: [Self; 10] = [
         Self::Saturation,
         Self::SmallWindow,
@@ -69,12 +69,12 @@ impl Group {
         Self::Disk,
     ];
 
-    /// What is measured if nothing is chosen.
+    /// The groups that run without `--only`.
     fn all_but_disk() -> Vec<Self> {
         Self::ALL.into_iter().filter(|group| *group != Self::Disk).collect()
     }
 
-    /// As it is chosen.
+    /// The group's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Saturation => "saturation",
@@ -90,7 +90,7 @@ impl Group {
         }
     }
 
-    /// What it is, in a line.
+    /// A one-line description of the group.
     pub fn describe(self) -> &'static str {
         match self {
             Self::Saturation => "closed loop, bursts packed (UDP_SEGMENT), 50 % GET",
@@ -110,7 +110,7 @@ impl Group {
         }
     }
 
-    /// Whether its rates are shares of what saturates.
+    /// Whether the group's offered rates are relative to the measured saturation throughput.
     fn needs_rate(self) -> bool {
         matches!(self, Self::OpenLoop | Self::Overload)
     }
@@ -120,21 +120,21 @@ impl Group {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "kind")]
 pub enum Shape {
-    /// As many requests under way as the window says.
+    /// A closed loop with a fixed number of requests in flight.
     Closed {
-        /// The window.
+        /// The number of requests in flight across all sockets.
         window: usize,
     },
-    /// A fixed rate.
+    /// An open loop at a constant rate.
     Open {
-        /// Of the saturated rate.
+        /// The offered rate as a multiple of the saturation throughput.
         share: f64,
     },
     /// One request at a time.
     Ping,
 }
 
-/// A way to speak to a server.
+/// A server under test and the protocol used with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Target {
     /// The server.
@@ -146,9 +146,9 @@ pub struct Target {
 impl Target {
     /// The echo server.
     pub const ECHO: Self = Self { subject: Subject::Echo, dialect: Some(Dialect::Echo) };
-    /// Violet without packed replies, raw.
+    /// Violet without GSO for replies, in the raw format.
     pub const RAW_SINGLE: Self = Self { subject: Subject::VioletSingle, dialect: Some(Dialect::Raw) };
-    /// Violet without packed replies, protobuf.
+    /// Violet without GSO for replies, in the protobuf format.
     pub const PROTOBUF_SINGLE: Self =
         Self { subject: Subject::VioletSingle, dialect: Some(Dialect::Protobuf) };
     /// Violet, raw.
@@ -170,7 +170,7 @@ impl Target {
     /// Redis with its data on a disk.
     pub const REDIS_DISK: Self = Self { subject: Subject::RedisDisk, dialect: None };
 
-    /// As it stands in tables.
+    /// The target's label in tables.
     pub fn name(self) -> String {
         let layout = match self.dialect {
             Some(Dialect::Raw) => " raw",
@@ -198,17 +198,17 @@ impl Target {
 /// One server under one load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cell {
-    /// Where it belongs.
+    /// The scenario that the cell belongs to.
     pub group: Group,
     /// The server.
     pub target: Target,
     /// Bytes of a value.
     pub value_bytes: usize,
-    /// GETs of a hundred requests.
+    /// The percentage of GETs; the rest are PUTs.
     pub get_percent: u32,
-    /// The load.
+    /// How requests are paced.
     pub shape: Shape,
-    /// How requests leave.
+    /// Whether requests are sent with GSO.
     pub packing: Packing,
     /// Requests per batch or pipeline; 1 if only the window limits them.
     pub batch: usize,
@@ -232,9 +232,9 @@ pub fn keys(value_bytes: usize) -> u32 {
     KEYS.min((DATA_BYTES_MAX / value_bytes) as u32)
 }
 
-/// The window at a value size. A small one fits the default receive buffer of a server that does not ask for more: 92
-/// datagrams of 1 KB, 12 of 10 KB, and of 100 bytes more than 128 but, out of packed bursts, less than 192 (memcached
-/// lost some). Values beyond 100 bytes have only the small one.
+/// The number of requests in flight at a value size. The small window fits the kernel's default receive buffer, which
+/// holds 92 datagrams of 1 KB, 12 of 10 KB, and between 128 and 192 of 100 bytes sent with GSO (memcached lost some
+/// at 192). Values above 100 bytes always use the small window.
 pub fn window(value_bytes: usize, is_small: bool) -> usize {
     match (value_bytes, is_small) {
         (..=100, false) => 256,
@@ -245,13 +245,13 @@ pub fn window(value_bytes: usize, is_small: bool) -> usize {
 }
 
 impl Cell {
-    /// Whether it tells what saturates its server.
+    /// Whether this cell measures the saturation throughput on which its server's open loops are based.
     pub fn tells_rate(&self) -> bool {
         let needs_small_window = self.target == Target::MEMCACHED;
         self.group == Group::Saturation || (self.group == Group::SmallWindow && needs_small_window)
     }
 
-    /// The same cell with another window, if it has one, and without packed bursts where there are none.
+    /// Overrides a closed loop's window if `window` is set, and disables GSO unless `may_pack`.
     pub fn adapted(self, window: Option<usize>, may_pack: bool) -> Self {
         let shape = match (self.shape, window) {
             (Shape::Closed { .. }, Some(window)) => Shape::Closed { window },
@@ -338,7 +338,7 @@ fn cells(group: Group, value_bytes: usize) -> Vec<Cell> {
     }
 }
 
-/// What of all this is measured.
+/// The groups and value sizes selected for a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// The groups.
@@ -348,10 +348,10 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// Reads names of groups and value sizes; none chooses all of a kind.
+    /// Parses group names and value sizes. An empty list selects all sizes, or all groups except `disk`.
     ///
     /// # Errors
-    /// One sentence that names what is unknown and what is known.
+    /// If a group or size is unknown. The message lists the valid ones.
     pub fn parse(names: &[String], value_sizes: &[usize]) -> Result<Self> {
         let known = |name: &String| {
             let found = Group::ALL.into_iter().find(|group| group.name() == name);
@@ -370,8 +370,8 @@ impl Choice {
         })
     }
 
-    /// The chosen cells of a block that the present servers can serve. Open loads bring along the closed
-    /// ones that tell their rates.
+    /// The selected cells of one value size whose servers are available. Selecting an open loop adds the closed loops
+    /// that measure saturation throughput.
     pub fn cells(&self, value_bytes: usize, is_present: impl Fn(Subject) -> bool) -> Vec<Cell> {
         let needs_rate = self.groups.iter().any(|group| group.needs_rate());
         let is_chosen = |cell: &Cell| self.groups.contains(&cell.group) || (needs_rate && cell.tells_rate());

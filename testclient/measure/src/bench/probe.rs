@@ -1,4 +1,4 @@
-//! What the kernel counts while a sample is taken: processor time to the nanosecond, drops, steal.
+//! Kernel counters around a sample: CPU time in nanoseconds, UDP drops and steal time.
 //!
 //! Processor time is the sum of the scheduler's per-thread run times, since the tick counters of `/proc/stat` are too
 //! coarse for a second and wrong at times. What *others* used is the same sum over all other processes; processes that
@@ -28,9 +28,9 @@ pub struct Snapshot {
 /// What happened between two snapshots.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Between {
-    /// The time between them.
+    /// The time between the snapshots.
     pub elapsed: Duration,
-    /// Nanoseconds of processor time of all but the server and this program.
+    /// The CPU time of all processes except the server and this program.
     pub others_nanos: u64,
     /// Share of all processors' time that the hypervisor took.
     pub steal_share: f64,
@@ -72,10 +72,10 @@ impl Snapshot {
         }
     }
 
-    /// Processor time of the processes that count.
+    /// The CPU nanoseconds used between the two snapshots by the processes whose PID satisfies `counts`.
     fn spent(&self, later: &Self, counts: impl Fn(u32) -> bool) -> u64 {
         let spent = |(thread, &after): (&(u32, u32), &u64)| {
-            // A thread that is new has used all its time since; so has one that reuses a number.
+            // A new thread, including one that reuses a thread ID, has used all its CPU time since the first snapshot.
             let before = self.run_nanos.get(thread).copied().filter(|&before| before <= after);
             after - before.unwrap_or(0)
         };
@@ -100,23 +100,23 @@ fn parse_udp_line(line: &str) -> Option<(u16, u64)> {
     Some((port, fields.get(12)?.parse().ok()?))
 }
 
-/// What stands in the record about the machine.
+/// The description of the machine in a benchmark result.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
-    /// As the processor calls itself.
+    /// The CPU's model name.
     pub processor: String,
-    /// Processors in all.
+    /// The number of logical CPUs.
     pub processors: usize,
     /// As `uname -r`.
     pub kernel: String,
-    /// Large pages for ordinary memory: always, madvise or never.
+    /// The transparent huge page mode: always, madvise or never.
     pub large_pages: String,
     /// The revision of the sources, when there is a repository.
     pub commit: String,
 }
 
 impl Machine {
-    /// Looks.
+    /// Reads the description from `/proc`, `/sys` and `git`.
     pub fn look() -> Self {
         let info = read("/proc/cpuinfo");
 
@@ -148,17 +148,17 @@ fn commit() -> String {
     }
 }
 
-/// How much of a process's advised memory lies on large pages.
+/// How much of a process's `MADV_HUGEPAGE` memory is backed by transparent huge pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct LargePages {
-    /// Bytes in mappings that asked for large pages.
+    /// Resident anonymous bytes in mappings that asked for huge pages.
     pub advised_bytes: u64,
-    /// Of them, bytes on large pages.
+    /// The part of `advised_bytes` that is on huge pages.
     pub large_bytes: u64,
 }
 
 impl LargePages {
-    /// Looks at a process.
+    /// Reads a process's `smaps`.
     pub fn of(pid: u32) -> Self {
         Self::parse(&process::read(pid, "smaps").unwrap_or_default())
     }
@@ -171,7 +171,7 @@ impl LargePages {
             match line.split_once(':') {
                 Some(("Anonymous", rest)) => anonymous = kilobytes(rest),
                 Some(("AnonHugePages", rest)) => large = kilobytes(rest),
-                // The flags end the lines of one mapping.
+                // `VmFlags` is a mapping's last line, and `hg` means `MADV_HUGEPAGE`.
                 Some(("VmFlags", rest)) if rest.split(' ').any(|flag| flag == "hg") => {
                     sum.advised_bytes += anonymous;
                     sum.large_bytes += large;
@@ -182,7 +182,7 @@ impl LargePages {
         sum
     }
 
-    /// The share, if there is anything to share.
+    /// The fraction of advised memory that is on huge pages; `None` if there is no advised memory.
     pub fn share(self) -> Option<f64> {
         (0 < self.advised_bytes).then(|| self.large_bytes as f64 / self.advised_bytes as f64)
     }

@@ -1,4 +1,4 @@
-//! Which processor does what: servers and the generator are kept apart, or together, by affinity.
+//! CPU affinity: pins the server and the generator to separate or shared CPUs.
 //!
 //! A process inherits the affinity of the thread that starts it; one that runs is moved thread by thread.
 //! Deliberately not here: NUMA, frequency and interrupts, which a virtual machine does not show.
@@ -18,7 +18,7 @@ pub struct Processors {
     pub server: Vec<usize>,
     /// The processors of the generator.
     pub client: Vec<usize>,
-    /// All that this program was given.
+    /// All CPUs in this program's affinity mask.
     pub all: Vec<usize>,
 }
 
@@ -26,11 +26,11 @@ pub struct Processors {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pinning {
-    /// Server and generator each have their own.
+    /// The server and the generator each run on their own CPUs.
     Apart,
-    /// Both share the generator's: no processor ever halts, and only software is in the way.
+    /// Both share the generator's first CPU. It never idles, so latency includes no hardware wake-up time.
     Together,
-    /// All are free for both.
+    /// Both may run on all CPUs.
     Free,
 }
 
@@ -39,7 +39,7 @@ impl Processors {
     /// generator are both on it.
     ///
     /// # Errors
-    /// One sentence, when a processor is asked for that this program may not use.
+    /// If the affinity mask cannot be read or lacks a requested CPU.
     pub fn choose(server: &[usize], client: &[usize]) -> Result<Self> {
         let all = allowed()?;
         if let Some(missing) = server.iter().chain(client).find(|cpu| !all.contains(cpu)) {
@@ -57,7 +57,7 @@ impl Processors {
         !self.server.iter().any(|cpu| self.client.contains(cpu))
     }
 
-    /// Those that the server uses.
+    /// The server's CPUs under `pinning`.
     pub fn of_server(&self, pinning: Pinning) -> &[usize] {
         match pinning {
             Pinning::Apart => &self.server,
@@ -66,7 +66,7 @@ impl Processors {
         }
     }
 
-    /// Those that the generator uses.
+    /// The generator's CPUs under `pinning`.
     pub fn of_client(&self, pinning: Pinning) -> &[usize] {
         match pinning {
             Pinning::Apart => &self.client,
@@ -81,13 +81,13 @@ fn allowed() -> Result<Vec<usize>> {
     Ok((0..CpuSet::count()).filter(|&cpu| set.is_set(cpu).unwrap_or(false)).collect())
 }
 
-/// The processors that are threads of the same core, as far as the system tells.
+/// The hyperthreads of `cpu`'s core, if sysfs lists them.
 fn siblings(cpu: usize) -> Vec<usize> {
     let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
     parse_list(fs::read_to_string(path).unwrap_or_default().trim())
 }
 
-/// Reads the kernel's way to write a set: `0-2,7`.
+/// Parses a kernel CPU list such as `0-2,7`.
 fn parse_list(text: &str) -> Vec<usize> {
     let part = |part: &str| {
         let (from, to) = part.split_once('-').unwrap_or((part, part));
@@ -96,18 +96,18 @@ fn parse_list(text: &str) -> Vec<usize> {
     text.split(',').filter_map(part).flatten().collect()
 }
 
-/// Puts this thread on these processors.
+/// Pins the calling thread to these CPUs.
 ///
 /// # Errors
-/// One sentence, as the system says.
+/// If the affinity cannot be set.
 pub fn pin_this_thread(cpus: &[usize]) -> Result<()> {
     pin(Pid::from_raw(0), cpus)
 }
 
-/// Puts all threads of a process on these processors.
+/// Pins all threads of a process to these CPUs.
 ///
 /// # Errors
-/// One sentence, as the system says.
+/// If the affinity cannot be set.
 pub fn pin_process(pid: u32, cpus: &[usize]) -> Result<()> {
     let threads = process::threads(pid).with_context(|| format!("process {pid}"))?;
     threads.into_iter().try_for_each(|thread| pin(Pid::from_raw(thread.cast_signed()), cpus))

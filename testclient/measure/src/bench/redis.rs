@@ -13,7 +13,7 @@ pub enum Reply<'a> {
     Bulk(Option<&'a [u8]>),
 }
 
-/// Bytes that are no reply.
+/// The input is not a supported RESP reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 

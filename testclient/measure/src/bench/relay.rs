@@ -1,10 +1,11 @@
-//! The yardstick for a cluster: processes that exchange the datagrams of one and do nothing else.
+//! The baseline for cluster benchmarks: processes that exchange a cluster's datagrams and do no other work.
 //!
-//! A PUT and a GET take the ways that Violet's took when this was written (`violet sim --count`), with as many bytes: a node
-//! that is no holder passes a PUT on, the first holder writes to the two others and answers when both have; a GET is passed
-//! to the first holder, which answers the client and tells the asked node. Nothing is stored, authenticated or repeated, and
-//! each node is one loop of two system calls. What Violet saves in datagrams since then shows beside it. Deliberately not
-//! here: anything that would make it faster than that loop.
+//! Message paths and sizes are those that Violet had when this was written (`violet sim --count`). A PUT is forwarded
+//! to the key's first replica, which writes to the other two and replies once both have acknowledged. A replica answers
+//! a GET itself; any other node forwards it to the first replica, which replies to the client and notifies that node.
+//! Nothing is stored, authenticated or retransmitted, and each node is one loop of two system calls. Datagrams that
+//! Violet has saved since then show up as a gain over this baseline. Deliberately not here: optimisations beyond that
+//! loop.
 
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
@@ -18,7 +19,7 @@ use nix::sys::socket::{MsgFlags, SockaddrIn};
 use super::contents::KEY_BYTES;
 use crate::sockets::{self, BATCH, Inbox, Outbox};
 
-/// Holders of a key.
+/// The replication factor.
 const HOLDERS: usize = 3;
 /// Bytes of an id, which begins every request and reply.
 const ID_BYTES: usize = 16;
@@ -28,13 +29,13 @@ const WRITE_BYTES: usize = 237;
 const STORED_BYTES: usize = 102;
 const READ_BYTES: usize = 130;
 const ANSWERED_BYTES: usize = 112;
-/// Bytes of the replies to clients.
+/// The length of a reply to a PUT.
 pub const PUT_REPLY_BYTES: usize = 17;
-/// The same with a value of 100 bytes.
+/// The length of a reply to a GET of a 100-byte value.
 pub const GET_REPLY_BYTES: usize = 119;
-/// How often it looks whether the process that started it is still there.
+/// How often an idle server checks whether its parent process is still alive.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// One entry per client port, because each client has one request in flight.
+/// The size of the table of pending writes: one entry per client port, because each client has one request in flight.
 const WRITES: usize = 1 << 16;
 
 /// Options of one node.
@@ -48,7 +49,7 @@ pub struct RelayArguments {
     pub own: usize,
 }
 
-/// What a frame asks for; its first byte is [`FRAME`].
+/// The type of a frame between nodes. It follows the [`FRAME`] byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Kind {
@@ -59,9 +60,9 @@ enum Kind {
     Answered,
 }
 
-/// No id begins like this.
+/// The first byte of a frame between nodes. No request ID starts with it.
 const FRAME: u8 = 0xf5;
-/// Behind it: the kind, the id and the client's address.
+/// The length of a frame's header: [`FRAME`], the kind, the request ID and the client's address.
 const HEAD_BYTES: usize = 2 + ID_BYTES + 6;
 
 struct Node {
@@ -69,7 +70,7 @@ struct Node {
     addresses: Vec<SocketAddrV4>,
     /// By client port: the last bytes of the write's ID, and the number of missing acknowledgements.
     awaited: Vec<(u64, u8)>,
-    /// What this turn sends.
+    /// The datagrams to send after the current receive batch, with their destinations.
     out: Vec<(SocketAddrV4, Vec<u8>)>,
     spare: Vec<Vec<u8>>,
 }
@@ -77,7 +78,7 @@ struct Node {
 /// Serves until the parent process is gone.
 ///
 /// # Errors
-/// One sentence, when the port cannot be had or receiving fails.
+/// If the arguments are invalid, the port cannot be bound, or the socket fails.
 pub fn serve(arguments: &RelayArguments) -> Result<bool> {
     let RelayArguments { first_port, nodes, own } = *arguments;
     if nodes < HOLDERS || nodes <= own {

@@ -1,8 +1,8 @@
-//! A run: blocks of servers, rounds of samples.
+//! Drives a benchmark run: starts the servers for each value size and samples them in rounds.
 //!
-//! For each value size the servers that its cells need are started and filled, then all its cells are
-//! measured once a round. A round 0 is measured and thrown away: it warms what is cold. The rate of an open
-//! load is a share of the median of what has saturated its server so far, this round included.
+//! For each value size the servers that its cells need are started and filled, then all its cells are measured once a
+//! round. Round 0 is a warm-up and is discarded. The rate of an open load is a multiple of its server's median
+//! saturation throughput so far, this round included.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -22,13 +22,13 @@ use super::subjects::{Recipe, Running, Subject, is_installed};
 use crate::report::Progress;
 use crate::sockets;
 
-/// Rounds when nothing else is said: the interval of nine is that of the second to the second last.
+/// The default number of rounds. With nine, the median's confidence interval excludes the lowest and highest sample.
 const ROUNDS: u32 = 9;
 const ROUNDS_QUICK: u32 = 3;
 const SAMPLE: Duration = Duration::from_millis(850);
 const SAMPLE_QUICK: Duration = Duration::from_millis(300);
 
-/// Everything that was seen.
+/// The samples and configuration of a finished benchmark.
 #[derive(Debug)]
 pub struct Run {
     /// The cells, in order.
@@ -39,7 +39,7 @@ pub struct Run {
     pub processors: Processors,
     /// The seed.
     pub seed: u64,
-    /// Rounds.
+    /// The number of measured rounds.
     pub rounds: usize,
     /// How long a sample was.
     pub times: Times,
@@ -49,25 +49,25 @@ pub struct Run {
     pub peers: Vec<String>,
     /// The servers' command lines.
     pub commands: Vec<ServerRecord>,
-    /// Large pages of Violet's value memory, at the size where most is measured.
+    /// Huge page use of Violet's value memory, after the preload at [`MAIN_VALUE_BYTES`].
     pub large_pages: Option<LargePages>,
-    /// How long all took.
+    /// The duration of the whole run.
     pub took: Duration,
 }
 
-/// A server in the record.
+/// A server's entry in the JSON result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ServerRecord {
     /// Its name.
     pub server: &'static str,
-    /// How it was started.
+    /// The server's command line.
     pub command: String,
 }
 
-/// Does what the command line says.
+/// Measures the cells that the command line selects.
 ///
 /// # Errors
-/// One sentence.
+/// If the arguments are invalid or select nothing, or a server cannot be started or measured.
 pub fn run(arguments: &BenchArguments) -> Result<Run> {
     let choice = Choice::parse(&arguments.only, &arguments.value_bytes)?;
     let processors = Processors::choose(&arguments.server_cpus, &arguments.client_cpus)?;

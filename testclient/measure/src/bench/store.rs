@@ -1,4 +1,4 @@
-//! The least server that a load with verification can be made on: one thread, batches in and out, a table of values.
+//! A minimal server for benchmarking load generators that verify replies: one thread, batched I/O and a hash map.
 //!
 //! It speaks the raw format, for PUT and GET only, and promises nothing else: no reply cache, no limit. It runs as a
 //! process of its own, on a processor of its own, so that what is measured is its client.
@@ -17,9 +17,9 @@ use violet_client::{Key, Operation, Response, Status, Value};
 
 use crate::sockets::{self, BATCH, Inbox, Outbox};
 
-/// Longest datagram that is taken whole.
+/// The longest datagram that must be received without truncation.
 const SLOT_BYTES: usize = 16 << 10;
-/// How often it looks whether the process that started it is still there.
+/// How often an idle server checks whether its parent process is still alive.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Options of the store.
@@ -32,7 +32,7 @@ pub struct StoreArguments {
 /// Serves until the parent process is gone.
 ///
 /// # Errors
-/// One sentence, when the port cannot be had or receiving fails.
+/// If the port cannot be bound or the socket fails.
 pub fn serve(port: u16) -> Result<bool> {
     let socket = sockets::open(port).with_context(|| format!("store: port {port}"))?.socket;
     // The time-out applies to the first datagram of a batch; the others are taken without waiting.
@@ -53,7 +53,7 @@ pub fn serve(port: u16) -> Result<bool> {
 #[derive(Default)]
 struct Store {
     values: HashMap<Key, Vec<u8>>,
-    /// Replies of a batch, one behind the other, and where each ends.
+    /// The concatenated replies to one receive batch. `ends` has the end offset of each.
     replies: Vec<u8>,
     ends: Vec<usize>,
 }
@@ -86,7 +86,7 @@ impl Store {
         Ok(received)
     }
 
-    /// Appends the reply; whether there is one.
+    /// Executes a request and appends its reply. Returns false if the datagram cannot be decoded.
     fn answer(&mut self, datagram: &[u8]) -> bool {
         let Ok(request) = decode_request(datagram, Accept::Raw) else { return false };
         let mut response = Response::of_status(request.id, Status::Success);

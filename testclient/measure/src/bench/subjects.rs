@@ -1,8 +1,8 @@
 //! The servers that are measured: which there are, how each is started, and that none outlives this program.
 //!
-//! Every server is a process of its own on loopback. Violet and the echo server look after their parent
-//! themselves; for the others a shell waits at a pipe that closes with us. A server counts as started when it
-//! has answered a request. Deliberately not here: installing anything; what is absent is said and skipped.
+//! Every server is a process of its own on loopback. Violet and the echo server exit with their parent; a watchdog
+//! shell kills the others when its pipe from this process closes. A server counts as started when it has answered a
+//! request. Deliberately not here: installing anything; missing programs are reported and skipped.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -24,22 +24,22 @@ use super::processors::{self, Processors};
 
 /// How long a server may take to its first answer.
 const START_TIME_MAX: Duration = Duration::from_secs(20);
-/// How often it is asked meanwhile.
+/// The polling interval while waiting for a server's first reply.
 const START_POLL: Duration = Duration::from_millis(50);
 /// memcached evicts above its limit, and its default of 64 MiB is too close to the largest data set.
 const MEMCACHED_MIB: u32 = 1_024;
 
-/// A server, with its settings.
+/// A server under test, in one configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Subject {
     /// The echo server, with GRO and GSO.
     Echo,
-    /// One Violet node with one worker, every reply a message of its own.
+    /// One Violet node with one worker, without GSO for replies.
     VioletSingle,
-    /// One Violet node with one worker, replies packed.
+    /// One Violet node with one worker, with GSO for replies.
     Violet,
-    /// The same with four workers.
+    /// One Violet node with four workers, with GSO for replies.
     VioletFour,
     /// memcached with one thread, over UDP.
     Memcached,
@@ -47,7 +47,7 @@ pub enum Subject {
     Redis,
     /// Violet with one worker, which keeps its data on a disk.
     VioletDisk,
-    /// Redis with a log of all writes, which it syncs every second.
+    /// Redis with an append-only file that is fsynced every second.
     RedisDisk,
     /// Valkey, over TCP.
     Valkey,
@@ -56,7 +56,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// All of them.
+    /// All servers, in the order of their ports.
     pub const ALL: [Self; 10] = [
         Self::Echo,
         Self::VioletSingle,
@@ -70,7 +70,7 @@ impl Subject {
         Self::EchoSingle,
     ];
 
-    /// As it is called in tables and file names.
+    /// The server's name in tables and file names.
     pub fn name(self) -> &'static str {
         match self {
             Self::Echo => "echo",
@@ -101,7 +101,7 @@ impl Subject {
         }
     }
 
-    /// How it is spoken to first; `None` over TCP.
+    /// The UDP protocol of the readiness probe; `None` for a TCP server.
     fn first_dialect(self) -> Option<Dialect> {
         match self {
             Self::Echo | Self::EchoSingle => Some(Dialect::Echo),
@@ -112,7 +112,7 @@ impl Subject {
     }
 }
 
-/// Where a program lies, looking through `PATH`.
+/// Finds an executable in `path`, which has the format of `PATH`.
 pub fn find_program(name: &str, path: &std::ffi::OsStr) -> Option<PathBuf> {
     let candidates = std::env::split_paths(path).map(|directory| directory.join(name));
     candidates.into_iter().find(|candidate| is_executable(candidate))
@@ -142,13 +142,11 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// The port of a server.
     fn port_of(&self, subject: Subject) -> u16 {
         let place = Subject::ALL.iter().position(|&other| other == subject).expect("all are listed");
         self.port + place as u16
     }
 
-    /// The command line of a server.
     fn command(&self, subject: Subject) -> Result<Command> {
         let port = self.port_of(subject);
         let command = match subject {
@@ -187,10 +185,10 @@ impl Recipe {
         Ok(command)
     }
 
-    /// Where a server keeps its data. What the last run left there is not to be loaded.
+    /// Recreates a server's data directory, so that it loads nothing from an earlier run.
     fn empty_directory(&self, subject: Subject) -> Result<PathBuf> {
         let directory = self.directory.join(format!("{}-data", subject.name()));
-        // There may be none.
+        // The directory may not exist.
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
         Ok(directory)
@@ -201,7 +199,7 @@ impl Recipe {
         command.arg("serve").arg("--listen").arg(format!("127.0.0.1:{port}"));
         command.args(["--exit-with-parent", &std::process::id().to_string()]);
         let variant = settings.iter().map(ToString::to_string);
-        // What the user sets comes last, and the last one counts.
+        // The user's settings come last and override the variant's.
         let mut chosen: Vec<(String, String)> = Vec::new();
         for setting in variant.chain(self.settings.iter().cloned()) {
             let (name, value) = setting.split_once('=').unwrap_or((&setting, ""));
@@ -213,14 +211,14 @@ impl Recipe {
     }
 }
 
-/// A server that runs; dropping it ends it.
+/// A running server, which is killed on drop.
 #[derive(Debug)]
 pub struct Running {
-    /// Which.
+    /// The server and its configuration.
     pub subject: Subject,
-    /// Where it is reached.
+    /// The address on which the server listens.
     pub address: SocketAddr,
-    /// Its process.
+    /// The server's process ID.
     pub pid: u32,
     /// Its command line, for the record.
     pub command: String,
@@ -307,7 +305,7 @@ fn check_port(subject: Subject, address: SocketAddr) -> Result<()> {
     taken.map_err(|error| anyhow!("{} for {}: {error}; see --port", address, subject.name()))
 }
 
-/// A command as others can type it: folders below this one are named from here.
+/// Formats a command line for the result, with paths below the working directory made relative.
 fn describe(command: &Command) -> String {
     let here = std::env::current_dir().unwrap_or_default();
     let program = Path::new(command.get_program()).file_name().unwrap_or_default();

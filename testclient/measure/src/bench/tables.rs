@@ -1,4 +1,4 @@
-//! The result of a run as Markdown, for a person, and as JSON, for whatever comes later.
+//! Renders a benchmark run as a Markdown report and as JSON.
 //!
 //! Every figure is a median over the rounds, with its interval where a claim could rest on it. The JSON
 //! holds every sample, so that anything here can be computed again. Deliberately not here: judging.
@@ -19,13 +19,13 @@ use crate::sockets::Packing;
 use violet_results::statistics::Estimate;
 use violet_results::table::Table;
 
-/// The share of value memory on large pages that must be reached, and that is hoped for.
+/// The target and the stretch target for the fraction of value memory on huge pages.
 const LARGE_PAGES: (f64, f64) = (0.8, 1.0);
-/// What this command does not measure and other commands tell.
+/// The report's note on measurements that other commands make.
 const ELSEWHERE: &str = "Not measured here: fifteen nodes with three replicas (`make run`, `make grid`), instructions per \
     request (callgrind), preference list lookups.";
 
-/// What is said of each cell.
+/// The column headings of a table of cells.
 const COLUMNS: [&str; 13] = [
     "server",
     "sent/s",
@@ -42,11 +42,11 @@ const COLUMNS: [&str; 13] = [
     "generator",
 ];
 
-/// What is said of each goal.
+/// The column headings of the table of targets.
 const GOAL_COLUMNS: [&str; 9] =
     ["what", "ratio", "interval", "rounds", "at least", "verdict", "moonshot", "verdict", "notes"];
 
-/// Everything that goes into the file.
+/// The contents of the `--json` file.
 #[derive(Debug, Serialize)]
 pub struct Record<'a> {
     preamble: Preamble,
@@ -67,7 +67,7 @@ pub struct Record<'a> {
     samples: &'a [Sample],
 }
 
-/// A cell in the file.
+/// A cell's settings in the `--json` file.
 #[derive(Debug, Serialize)]
 struct CellRecord {
     id: String,
@@ -118,7 +118,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The whole page.
+/// Renders the Markdown report.
 pub fn markdown(run: &Run, machine: &Machine, goals: &[Judged]) -> String {
     let mut page = String::from("# Violet compared with an echo server, memcached, Redis and Valkey\n\n");
     page += &setting(run, machine);
@@ -192,12 +192,13 @@ fn goals_table(run: &Run, goals: &[Judged]) -> String {
     table.text() + if few { "\n\nA verdict needs at least six rounds." } else { "" }
 }
 
-/// A row that has as many cells as the table has columns.
+/// Converts a row to a vector. The array type checks its length at compile time.
 fn goal_row(row: [String; GOAL_COLUMNS.len()]) -> Vec<String> {
     row.to_vec()
 }
 
-/// Large pages are counted once, so there is no interval to be sure of.
+/// The row for the huge page target. The share is read only once, so it is treated as exact, with no confidence
+/// interval.
 fn large_pages_row(large_pages: Option<LargePages>) -> [String; GOAL_COLUMNS.len()] {
     let share = large_pages.and_then(LargePages::share);
     let exact = |share: f64| Estimate { median: share, low: share, high: share, coverage: 1.0, count: 1 };

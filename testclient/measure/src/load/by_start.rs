@@ -1,6 +1,6 @@
-//! The per-second account in which an outcome belongs to the second in which its request fell due.
+//! Per-second statistics that attribute each outcome to the second in which its request was scheduled.
 //!
-//! By the time of the outcome, the timeouts that a fault causes would count against the seconds after it.
+//! If outcomes were attributed by completion time, a fault's timeouts would count against the seconds after it.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::sheet::{QUARTERS, Sheet};
 /// counted, but changes no percentile.
 const OPEN_SECONDS_MAX: u64 = 60;
 
-/// The account of all threads.
+/// The per-second statistics of all threads, by scheduled start time.
 #[derive(Default)]
 pub struct ByStart {
     seconds: Vec<Second>,
@@ -21,7 +21,7 @@ pub struct ByStart {
 }
 
 impl ByStart {
-    /// Adds a sheet to its second, and moves what it carries to theirs.
+    /// Adds a sheet to its second. Outcomes in `sheet.carried` go to the second in which their request was scheduled.
     pub fn add(&mut self, mut sheet: Sheet) {
         let at = sheet.quarter / QUARTERS;
         let mut moved = Latency::new();

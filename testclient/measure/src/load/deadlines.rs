@@ -1,4 +1,4 @@
-//! When requests under way must be sent again or given up.
+//! The retry and timeout deadlines of in-flight requests.
 //!
 //! All attempts with the same number wait equally long, so their deadlines come in the order in which the requests were
 //! sent. Each attempt number has a queue, whose front is the next. Setting and taking are O(1), whatever the number of
@@ -9,42 +9,43 @@ use std::collections::VecDeque;
 
 use super::{NEVER, Nanos};
 
-/// A request that waits, told from later ones in the same slot by its number.
+/// The deadline of one attempt of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// When.
+    /// When the attempt times out.
     pub at: Nanos,
-    /// Where it is.
+    /// The index of the request's slot.
     pub slot: u32,
-    /// Which it is.
+    /// The request's sequence number, which distinguishes it from later requests in the same slot.
     pub number: u64,
 }
 
-/// The queues.
+/// One FIFO queue of deadlines per attempt number.
 #[derive(Debug)]
 pub struct Deadlines {
-    /// By attempt, the first at 0: how long it waits, and which requests wait.
+    /// The timeout and the pending deadlines of each attempt number, counted from 0.
     queues: Vec<(Nanos, VecDeque<Waiting>)>,
 }
 
 impl Deadlines {
-    /// Queues for attempts that wait this long.
+    /// Creates one queue for each attempt's timeout in `waits`.
     pub fn new(waits: impl Iterator<Item = Nanos>) -> Self {
         Self { queues: waits.map(|wait| (wait, VecDeque::new())).collect() }
     }
 
-    /// How many attempts there are.
+    /// The maximum number of attempts per request.
     pub fn attempts(&self) -> usize {
         self.queues.len()
     }
 
-    /// Notes that attempt `attempt` of a request left at `now`, which never runs backwards.
+    /// Sets the deadline of an attempt that was sent at `now`. `now` must never decrease.
     pub fn set(&mut self, attempt: usize, now: Nanos, slot: u32, number: u64) {
         let (wait, queue) = &mut self.queues[attempt];
         queue.push_back(Waiting { at: now.saturating_add(*wait), slot, number });
     }
 
-    /// Takes one that is due, with its attempt. `is_alive` says whether a request still waits for that attempt.
+    /// Pops an expired deadline, with its attempt number. `is_alive` says whether a request still waits for that
+    /// attempt.
     pub fn take(
         &mut self,
         now: Nanos,
@@ -65,7 +66,7 @@ impl Deadlines {
         None
     }
 
-    /// When the next can be due at the earliest.
+    /// The earliest queued deadline, or `NEVER`. Its request may already be answered.
     pub fn next(&self) -> Nanos {
         let fronts = self.queues.iter().filter_map(|(_, queue)| queue.front());
         fronts.map(|waiting| waiting.at).min().unwrap_or(NEVER)

@@ -1,17 +1,16 @@
-//! What one thread of a load does: take replies, look at deadlines, start what is due, send it, sleep.
+//! The event loop of one generator thread: receive replies, handle timeouts, start due requests, send, sleep.
 //!
-//! In one turn everything that is to leave is gathered and sent in batches; times of sending are taken right before.
-//! Nothing is allocated per request: slots keep their datagrams for the retries, and are used again, the latest first.
+//! Each iteration queues its outgoing requests and sends them in batches, with timestamps taken just before. Nothing is
+//! allocated per request: a slot keeps its datagram for retries, and slots are reused in LIFO order.
 //!
-//! **Sleeping.** When there is nothing to do, the thread sleeps in `ppoll` until the next moment that it knows of. Its
-//! timer slack is set to a nanosecond (50 µs is usual), and for the next request of an open loop it wakes [`SPIN`]
-//! early and looks at the sockets again and again until the request is due, but only if requests are so far apart that
-//! this takes a tenth of a processor at most. At higher rates it is late by what the system needs to wake it. Measured
-//! on two processors beside three nodes: median and 99 of 100 of the lateness are 30 and 280 µs at 100/s, below 5 and
-//! 60 µs at 1,000/s, 30 and 80 µs at 5,000/s, 20 and 240 µs at 50,000/s.
+//! **Sleeping.** An idle thread sleeps in `ppoll` until its next deadline, with a timer slack of 1 ns instead of the
+//! usual 50 µs. In an open loop it wakes [`SPIN`] before the next request and busy-polls the sockets, but only if that
+//! costs at most a tenth of a CPU. At higher rates, requests are late by the system's wake-up latency. On two CPUs
+//! shared with three nodes, the median and p99 send delay were 30 and 280 µs at 100/s, below 5 and 60 µs at 1,000/s, 30
+//! and 80 µs at 5,000/s, and 20 and 240 µs at 50,000/s.
 //!
-//! How requests end is in [`ends`], how they share datagrams in [`joined`], and how the window ends in [`window`].
-//! Deliberately not here: what is asked, threads, results.
+//! [`ends`] handles replies and timeouts, [`joined`] batch datagrams, and [`window`] the measurement window.
+//! Deliberately not here: the choice of requests, thread management and results.
 
 mod ends;
 mod joined;
@@ -43,15 +42,15 @@ use violet_results::result::Counts;
 /// Clients of a closed loop that share a socket: their replies should fit its receive buffer while this thread waits
 /// for a core.
 const SOCKET_CLIENTS_MAX: usize = 128;
-/// Most sockets; each is looked at in every turn.
+/// The most sockets of a closed loop. Every iteration of the event loop polls each of them.
 const SOCKETS_MAX: usize = 16;
-/// Sockets of an open loop.
+/// The default number of sockets of an open loop.
 const SOCKETS_OPEN: usize = 4;
 /// How long before a request is due the thread wakes.
 const SPIN: Nanos = 50_000;
-/// Requests that are closer together than this on average are not waited for awake.
+/// The thread busy-waits for a request only if the mean interval between requests is at least this long.
 const SPIN_GAP_MIN: Nanos = 10 * SPIN;
-/// Requests whose ends are remembered, to tell what a surplus reply is: some seconds at the highest rates.
+/// The number of recent requests whose outcome is kept to classify extra replies: a few seconds at the highest rates.
 const FATES: usize = 1 << 20;
 
 struct Engine<'a> {
@@ -60,7 +59,7 @@ struct Engine<'a> {
     signals: &'a Signals,
     hand_in: &'a mut dyn FnMut(Sheet),
     started: Instant,
-    /// Requests that begin or are due from here on count, and up to `closes` they are made.
+    /// The start of the measurement window, which ends at `closes`. Requests that are due earlier are not counted.
     counts_from: Nanos,
     closes: Nanos,
     /// Whether requests are still started.
@@ -75,12 +74,12 @@ struct Engine<'a> {
     deadlines: Deadlines,
     resting: VecDeque<(Nanos, u32)>,
     paused: BinaryHeap<Reverse<(Nanos, u32)>>,
-    /// By port: what is to leave.
+    /// The send queue of each socket, as (slot, request number).
     leaving: Vec<Vec<(u32, u64)>>,
     next_port: usize,
-    /// Puts requests together, if they share datagrams.
+    /// Packs requests into batch datagrams; `None` if batching is off.
     sent_batches: Option<Box<SentBatches>>,
-    /// Most requests of an open loop that are started in a turn.
+    /// The most requests that an open loop starts per iteration.
     starts_max: usize,
     next_number: u64,
     fates: Vec<Fate>,
@@ -92,7 +91,7 @@ struct Engine<'a> {
     sheet: Sheet,
     sheet_ends: Nanos,
     tally: Tally,
-    /// Datagrams from unknown addresses that answer nothing.
+    /// Counts of datagrams that come from unlisted addresses and match no request.
     strays: Counts,
     processor: ProcessorTime,
 }
@@ -100,15 +99,15 @@ struct Engine<'a> {
 /// Runs a closed loop to its end and returns what was counted.
 ///
 /// # Errors
-/// Sockets that cannot be opened or polled.
+/// If a socket cannot be opened or polled.
 pub fn run(plan: &Plan, workload: &mut dyn Workload, signals: &Signals) -> io::Result<Tally> {
     conduct(&plan.into(), workload, signals, &mut |_| {})
 }
 
-/// Runs a load of any kind to its end; sheets are handed in four times a second once requests count.
+/// Runs an open or closed loop to its end. After the warm-up, `hand_in` receives statistics four times a second.
 ///
 /// # Errors
-/// Sockets that cannot be opened or polled.
+/// If a socket cannot be opened or polled.
 pub(super) fn conduct(
     conduct: &Conduct,
     workload: &mut dyn Workload,
@@ -147,7 +146,7 @@ pub(super) fn conduct(
         leaving: vec![Vec::with_capacity(BATCH); ports.count()],
         next_port: 0,
         sent_batches: (1 < conduct.batch).then(|| Box::new(SentBatches::new(conduct.batch))),
-        // As many as may fill a datagram for each server, but no more datagrams than leave together.
+        // Enough to fill one datagram per server, but no more datagrams than one send call takes.
         starts_max: (conduct.batch * conduct.servers.len()).clamp(BATCH, BATCH * conduct.batch),
         next_number: 0,
         fates: vec![Fate::Open; FATES],
@@ -194,7 +193,7 @@ impl Engine<'_> {
         nanos(self.started.elapsed())
     }
 
-    /// Whether anything may come when nothing is under way.
+    /// Whether more requests may still be started.
     fn has_more(&self) -> bool {
         match self.pace {
             Pace::Open { .. } => self.is_open,
@@ -219,7 +218,7 @@ impl Engine<'_> {
         self.flush(ports);
     }
 
-    /// Takes one batch from every socket; how many datagrams came.
+    /// Receives and handles one batch from every socket. Returns the number of datagrams.
     fn receive(&mut self, ports: &mut Ports) -> io::Result<usize> {
         let mut count = 0;
         for port in 0..ports.count() {
@@ -228,7 +227,7 @@ impl Engine<'_> {
                 continue;
             }
             count += received;
-            // One look at the clock for the batch: what is in it came before.
+            // One clock reading serves the whole batch, since all its datagrams have already arrived.
             let now = self.now();
             self.turn_page(now);
             for (datagram, from) in ports.datagrams() {
@@ -242,8 +241,8 @@ impl Engine<'_> {
         Ok(count)
     }
 
-    /// Sends requests again or gives them up, and wakes clients that rest or were told to pause. Returns how many that
-    /// were.
+    /// Retries or times out expired requests, and wakes clients whose think time or overload backoff is over. Returns
+    /// the number of timers handled.
     fn on_time(&mut self, now: Nanos, ports: &mut Ports) -> usize {
         let mut count = 0;
         loop {
@@ -282,7 +281,7 @@ impl Engine<'_> {
         count
     }
 
-    /// Starts what is due in an open loop, [`Self::starts_max`] at most; how many slots that were.
+    /// Starts up to [`Self::starts_max`] due requests of an open loop. Returns their number, including skipped ones.
     fn start_due(&mut self, ports: &mut Ports) -> usize {
         let now = self.now();
         if !self.is_open {
@@ -294,7 +293,7 @@ impl Engine<'_> {
             let Pace::Open { schedule, in_flight_max } = &mut self.pace else { return 0 };
             let due = schedule.due();
             if self.closes <= due {
-                // Only when that moment has come: a window is as long as it is said to be.
+                // Closing before the end time would make the window shorter than planned.
                 if self.closes <= now {
                     self.close(now);
                 }
@@ -328,7 +327,7 @@ impl Engine<'_> {
         count
     }
 
-    /// A client of a closed loop goes on, or ends.
+    /// Starts a closed-loop client's next request, or ends the client if the window or the workload has ended.
     fn start_next(&mut self, client: usize, now: Nanos) {
         if !self.check_window(now) || !self.start(client, now) {
             self.slots[client].state = State::Idle;
@@ -336,7 +335,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Starts the next request of the workload in a slot; whether there was one.
+    /// Starts the workload's next request in a slot. Returns false if the workload has none.
     fn start(&mut self, index: usize, due: Nanos) -> bool {
         self.value.clear();
         let Some(call) = self.workload.next(index, &mut self.value) else { return false };
@@ -364,7 +363,7 @@ impl Engine<'_> {
         true
     }
 
-    /// The ID of the request that enters next.
+    /// The ID for the next request, which uses slot `index`.
     fn next_id(&mut self, index: usize) -> MessageId {
         match &mut self.sessions {
             Some(sessions) => sessions.issue(index, |slot, number| {
@@ -374,7 +373,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Asks the same again under a new id.
+    /// Reissues a request under a new ID after an overload backoff, or ends it as overloaded if the window has closed.
     fn restart(&mut self, index: usize, now: Nanos) {
         if !self.check_window(now) {
             let status = Response::of_status(MessageId([0; 16]), Status::Overload);
@@ -390,7 +389,7 @@ impl Engine<'_> {
         self.enter(index, now);
     }
 
-    /// A request whose datagram is written begins.
+    /// Marks the encoded request in slot `index` as in flight and queues it for sending.
     fn enter(&mut self, index: usize, due: Nanos) {
         let slot = &mut self.slots[index];
         slot.number = self.next_number;
@@ -418,7 +417,7 @@ impl Engine<'_> {
         self.leaving[slot.port as usize].push((index as u32, slot.number));
     }
 
-    /// Counts something of a request, for its operation and its server.
+    /// Applies `change` to the counters of the request's operation and to those of its server.
     fn count(&mut self, index: usize, change: impl Fn(&mut Counts)) {
         let slot = &self.slots[index];
         change(&mut self.tally.of(slot.kind).counts);
@@ -426,7 +425,7 @@ impl Engine<'_> {
     }
 
     fn flush_full(&mut self, port: usize, ports: &mut Ports) {
-        // What shares datagrams is sorted first, so all of it has to be there.
+        // With batching, requests are sorted into datagrams first, so the queue is flushed only when it is complete.
         if BATCH <= self.leaving[port].len() && self.sent_batches.is_none() {
             self.flush_port(port, ports);
         }
@@ -440,7 +439,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Sends what is to leave by a socket.
+    /// Sends the requests queued for one socket.
     fn flush_port(&mut self, port: usize, ports: &mut Ports) {
         if self.sent_batches.is_some() {
             return self.flush_joined(port, ports);
@@ -461,7 +460,8 @@ impl Engine<'_> {
         self.leaving[port] = leaving;
     }
 
-    /// No request ends between being put among what leaves and leaving, so the slot still holds that request.
+    /// Records a request's send time and sets its deadline. No request ends between queuing and sending, so the slot
+    /// still holds it.
     fn note_sending(&mut self, index: usize, number: u64, now: Nanos) {
         let slot = &mut self.slots[index];
         debug_assert_eq!(slot.number, number, "the slot was used again before its datagram left");
@@ -480,7 +480,7 @@ impl Engine<'_> {
         }
     }
 
-    /// A request has ended: the slot is free, or its client asks again.
+    /// After a request has ended, frees its slot (open loop) or schedules the client's next request (closed loop).
     fn go_on(&mut self, index: usize, now: Nanos) {
         match self.pace {
             Pace::Open { .. } => self.free.push(index as u32),
@@ -492,7 +492,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Nothing was to do: sleeps until something is, or looks again if that is very soon.
+    /// Sleeps until a datagram arrives or the next timer is due. Returns at once while busy-waiting for a due request.
     fn rest(&mut self, now: Nanos, ports: &mut Ports) -> io::Result<()> {
         let mut next = self.deadlines.next().min(self.sheet_ends);
         next = next.min(self.resting.front().map_or(NEVER, |&(at, _)| at));

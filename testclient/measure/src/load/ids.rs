@@ -1,4 +1,4 @@
-//! Ids of requests: each tells the run, the slot and the request.
+//! Request IDs that encode the run, the slot and the request number.
 //!
 //! 16 bytes, opaque to servers: four of a nonce, four of the slot, eight of the running number, mixed with more of the
 //! nonce. A reply of another run, or with a made-up id, fails one of the two checks but for one in 2^55 times. Some
@@ -6,7 +6,7 @@
 
 use violet_client::MessageId;
 
-/// Numbers of a run stay below this; the bits above must be zero when an id comes back.
+/// The bits of a request number. In a reply's ID, all higher bits must be zero.
 const NUMBER_BITS: u32 = 40;
 
 /// Makes and reads the ids of one run.
@@ -17,7 +17,7 @@ pub struct Ids {
 }
 
 impl Ids {
-    /// The ids that belong to a nonce.
+    /// Derives a run's IDs from its nonce.
     pub fn new(nonce: u64) -> Self {
         // A raw datagram must not begin like the protobuf envelope (0x0a), so its first byte is kept above that.
         let first = nonce as u32 | 0x80;

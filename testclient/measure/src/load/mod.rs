@@ -1,14 +1,14 @@
-//! The load engine: many requests under way in one thread, from a schedule (*open* loop) or from logical clients that
-//! ask when they are answered (*closed* loop).
+//! The load generator. Each thread keeps many requests in flight, either on a fixed schedule (*open* loop) or for
+//! logical clients that wait for a reply before their next request (*closed* loop).
 //!
-//! Every request has a slot, and a running number that never comes again; both stand in its id ([`ids`]), so a reply
-//! finds its request by an index. What a thread does is [`engine`]: take replies, look at [`deadlines`], start what is
-//! due by the [`schedule`], send it all in batches ([`ports`]), in datagrams of their own or shared ones ([`sent_batches`]), and
-//! sleep only if there is nothing to do. What to ask
-//! and what to make of the answers is the [`Workload`]'s; what was counted is a [`crate::tally::Tally`]. [`phase`] runs
-//! one engine in each of several threads and makes a [`violet_results::result::Phase`] of them.
+//! An in-flight request occupies a *slot* in its thread's table and has a unique sequence number. Its ID encodes both
+//! ([`ids`]), so a reply is matched by indexing. Each thread runs the event loop in [`engine`]: it receives replies,
+//! handles expired [`deadlines`], starts the requests that the [`schedule`] makes due, optionally packs them into batch
+//! datagrams ([`sent_batches`]), sends them ([`ports`]), and sleeps only when idle. A [`Workload`] chooses the requests
+//! and checks the replies, and a [`crate::tally::Tally`] holds the counters and latencies. [`phase`] runs several
+//! threads and merges their results into a [`violet_results::result::Phase`].
 //!
-//! Deliberately not here: anything that knows what a value should be (`workload`), and thresholds.
+//! Deliberately not here: the expected values (see `workload`), and pass/fail thresholds.
 
 mod by_start;
 mod deadlines;
@@ -36,50 +36,50 @@ pub use phase::{Observer, PhaseProgress, run_phase};
 pub use plan::{Conduct, Pace, PhasePlan, Plan, Work, course_policy, waits};
 pub use sessions::{IdKind, Sessions};
 
-/// What is asked of the kernel for each receive buffer, in bytes; it may grant less.
+/// The size requested for each socket's receive buffer. The kernel may grant less.
 pub const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
-/// One request that is to be made.
+/// A request to send, with its destination.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
     /// Index of the server to ask.
     pub server: usize,
-    /// What to ask.
+    /// The operation to request.
     pub ask: Ask,
 }
 
 /// An operation without the bytes of its value.
 #[derive(Clone, Copy, Debug)]
 pub enum Ask {
-    /// Store the value that the workload wrote.
+    /// A PUT of the value that [`Workload::next`] wrote to its buffer.
     Put {
-        /// Where.
+        /// The key to write.
         key: Key,
         /// The number stored with the value; not sent in the raw format.
         version: i32,
     },
-    /// Read.
+    /// A GET.
     Get {
-        /// Which key.
+        /// The key to read.
         key: Key,
     },
-    /// Forget a key.
+    /// A REMOVE.
     Remove {
-        /// Which key.
+        /// The key to remove.
         key: Key,
     },
-    /// Forget everything that the server holds.
+    /// A WIPEOUT, which deletes all the server's keys.
     Wipeout,
-    /// Ask for a sign of life: ISALIVE, or command 99 in the raw format.
+    /// A liveness check: ISALIVE, or command 99 in the raw format.
     IsAlive,
 }
 
-/// How a call ended.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// With this reply.
+    /// This reply arrived.
     Answered(Response<'a>),
-    /// With nothing, after all retries.
+    /// All attempts timed out.
     TimedOut,
 }
 
@@ -92,7 +92,7 @@ impl End<'_> {
         }
     }
 
-    /// What it counts as if nothing is known but its status: success and "no such key" are good.
+    /// The verdict from the status alone: success and "no such key" are good, and anything else is refused.
     pub fn verdict(&self) -> Verdict {
         match self.status() {
             Some(Status::Success | Status::NoSuchKey) => Verdict::Good,
@@ -101,32 +101,32 @@ impl End<'_> {
     }
 }
 
-/// What an answer counts as. Of a request that was not answered it is not asked.
+/// A workload's classification of a reply. It is ignored for a request that timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// As it should be.
+    /// The reply is correct.
     Good,
-    /// The right value, but its version is missing, as with servers of the early years, or wrong.
+    /// The value is correct, but its version is wrong or missing. Servers from the course's early years store none.
     GoodButVersion,
-    /// The server would not or could not.
+    /// The server replied with an error, such as overload.
     Refused,
-    /// Something that cannot be right.
+    /// The reply is incorrect, such as a wrong or missing value.
     Wrong,
 }
 
 impl Verdict {
-    /// Whether it is what was asked for.
+    /// Whether the reply is correct, ignoring the value's version.
     pub fn is_good(self) -> bool {
         matches!(self, Self::Good | Self::GoodButVersion)
     }
 }
 
-/// What the clients of one thread do. In a closed loop `client` is the logical client; in an open loop it is a place
-/// for one request under way, and places are used again, the latest first.
+/// Generates one thread's requests and checks their replies. In a closed loop, `client` is the logical client. In an
+/// open loop, it is the slot of an in-flight request, and slots are reused in LIFO order.
 pub trait Workload {
     /// The next request; a PUT's value goes into `value`, which comes empty. `None` ends the client, and an open loop.
     fn next(&mut self, client: usize, value: &mut Vec<u8>) -> Option<Call>;
-    /// The request has ended.
+    /// Receives the outcome of `client`'s request and classifies it.
     fn on_end(&mut self, client: usize, end: End<'_>) -> Verdict;
     /// A datagram has arrived that answers no request.
     fn on_unmatched(&mut self, _unmatched: Unmatched<'_>) {}
@@ -143,22 +143,22 @@ pub struct Unmatched<'a> {
     pub command: u32,
 }
 
-/// Progress that other threads may look at, and their way to end a run early.
+/// State that a generator thread shares with other threads: its progress and a stop flag.
 #[derive(Debug, Default)]
 pub struct Signals {
-    /// Answers so far.
+    /// The replies received in the measurement window so far.
     pub answers: AtomicU64,
-    /// Set to make clients start nothing new.
+    /// When set, the generator starts no more requests.
     pub stop: AtomicBool,
 }
 
-/// A time of one run as the engine counts it: nanoseconds from its start.
+/// Nanoseconds; as a timestamp, counted from the start of the run.
 pub(crate) type Nanos = u64;
 
-/// A moment that never comes.
+/// The timestamp that means "no deadline" or "not yet".
 pub(crate) const NEVER: Nanos = Nanos::MAX;
 
-/// Nanoseconds of a duration, as many as fit: 584 years.
+/// Converts a duration to nanoseconds, saturating at 584 years.
 pub(crate) fn nanos(duration: Duration) -> Nanos {
     Nanos::try_from(duration.as_nanos()).unwrap_or(NEVER)
 }

@@ -1,14 +1,13 @@
-//! One phase: an engine in each of several threads, watched from here, and one [`Phase`] made of what they counted.
+//! Runs one load phase on several generator threads and merges their statistics into a [`Phase`].
 //!
-//! The threads hand in sheets four times a second. They are merged by quarter. So the account second by second has the
-//! percentiles of all threads together, and the observer gets a [`PhaseProgress`] of each moment. Memory does not grow with
-//! the number of requests.
+//! Each thread submits its statistics (a *sheet*) four times a second. They are merged as they arrive, so per-second
+//! percentiles cover all threads, and the observer gets a current [`PhaseProgress`]. Memory does not grow with the
+//! number of requests.
 //!
-//! **When the generator was the limit.** The figures are called its own, not the servers', when in an open loop
-//! requests left late (99 of 100 within more than [`LATENESS_MS_MAX`] or a tenth of the median latency, whichever is
-//! more), or more than [`SKIPPED_SHARE_MAX`] of the slots were skipped because too many requests were under way, or
-//! because it woke only after the window; and in both kinds of loop when its threads worked for more than
-//! [`BUSY_SHARE_MAX`] of the time.
+//! **Generator bottlenecks.** A phase is marked as limited by the generator if its threads were busy for more than
+//! [`BUSY_SHARE_MAX`] of the time. An open loop is also marked if the p99 send delay exceeds both [`LATENESS_MS_MAX`]
+//! and a tenth of the median latency, or if more than [`SKIPPED_SHARE_MAX`] of the scheduled requests were skipped,
+//! either because too many were in flight or because a thread woke only after the window.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,60 +35,60 @@ use crate::workload::Keys;
 use violet_results::result::{Generator, InWindow, Latency, Loop, Phase, Second};
 use violet_results::words;
 
-/// Lateness of 99 of 100 requests that is always all right, in milliseconds.
+/// A p99 send delay up to this is always acceptable.
 const LATENESS_MS_MAX: f64 = 1.0;
-/// Share of the median latency that the lateness may have.
+/// A p99 send delay up to this fraction of the median latency is acceptable.
 const LATENESS_SHARE_MAX: f64 = 0.1;
-/// Share of the slots that may be skipped.
+/// The fraction of skipped requests above which the generator counts as the bottleneck.
 const SKIPPED_SHARE_MAX: f64 = 0.001;
-/// Share of the time that the threads may work.
+/// The thread utilization above which the generator counts as the bottleneck.
 const BUSY_SHARE_MAX: f64 = 0.95;
-/// How often the observer is shown something at least.
+/// The interval between progress reports to the observer.
 const LOOK: Duration = Duration::from_millis(250);
-/// Bytes of a reply around its value.
+/// The buffer space reserved for a reply in addition to its value.
 const REPLY_HEAD_BYTES: usize = 512;
 
-/// The state of a running phase. While it is warmed up nothing counts, and all counts are zero.
+/// The progress of a running phase. All counts are zero during the warm-up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct PhaseProgress {
-    /// Seconds since requests count; negative while it is warmed up.
+    /// Seconds since the end of the warm-up; negative during it.
     pub at_seconds: f64,
-    /// Seconds until requests are no longer made; `None` if the keys decide.
+    /// Seconds left in the window; `None` if the phase runs until all keys are done.
     pub left_seconds: Option<f64>,
     /// Requests that fell due so far.
     pub offered: u64,
     /// Answers so far.
     pub answered: u64,
-    /// Good ones.
+    /// Correct replies.
     pub good: u64,
-    /// Wrong ones.
+    /// Incorrect replies.
     pub wrong: u64,
-    /// Requests given up.
+    /// Requests that timed out on all attempts.
     pub timed_out: u64,
-    /// Requests under way.
+    /// Requests in flight.
     pub in_flight: usize,
-    /// Answers a second, of the last quarter of a second.
+    /// The reply rate during the last quarter of a second.
     pub answered_per_second: f64,
-    /// Corrected latency of this second so far, in milliseconds: median.
+    /// The median latency in the current second, measured from the scheduled send time.
     pub p50_ms: f64,
-    /// 99 of 100.
+    /// The p99 latency in the current second, measured from the scheduled send time.
     pub p99_ms: f64,
 }
 
-/// Watches a phase. [`ControlFlow::Break`] ends it: nothing new is asked, and what is under way is waited for.
+/// Receives a phase's progress. [`ControlFlow::Break`] ends the phase once the requests in flight have completed.
 pub type Observer<'a> = &'a mut dyn FnMut(&PhaseProgress) -> ControlFlow<()>;
 
 /// Runs one phase on these keys. `observer` is shown the state about four times a second and may stop the phase.
 ///
 /// # Errors
-/// One sentence about what is wrong with the plan, or that there are no sockets.
+/// If the plan is invalid or a socket fails.
 pub fn run_phase(plan: &PhasePlan, keys: &mut Keys, observer: Observer<'_>) -> Result<Phase> {
     let (phase, _) = run_phase_counted(plan, keys, observer)?;
     Ok(phase)
 }
 
-/// The same, with all that was counted.
+/// Like [`run_phase`], but also returns the underlying counters and histograms.
 ///
 /// # Errors
 /// As [`run_phase`].
@@ -155,23 +154,23 @@ pub fn run_phase_counted(
     Ok((phase, ran.tally))
 }
 
-/// What the threads of a load saw.
+/// The merged statistics of all generator threads.
 #[derive(Clone, Debug)]
 pub struct Ran {
-    /// All that was counted.
+    /// The totals for the whole load.
     pub tally: Tally,
-    /// Second by second, from where requests count on.
+    /// Per-second statistics after the warm-up, with outcomes attributed by completion time.
     pub seconds: Vec<Second>,
-    /// The same by the start of each request.
+    /// Per-second statistics, with outcomes attributed by the request's scheduled start.
     pub seconds_by_start: Vec<Second>,
-    /// Processor seconds of this process for each second, the warm-up included.
+    /// The mean number of CPUs that this process used, including the warm-up.
     pub processor_share: Option<f64>,
 }
 
 /// Runs one engine for each workload, and shows the state to `observer`.
 ///
 /// # Errors
-/// Sockets that cannot be opened or polled.
+/// If a socket cannot be opened or polled.
 pub fn run_threads<W: Workload + Send>(
     conducts: &[Conduct],
     workloads: &mut [W],
@@ -212,7 +211,7 @@ pub fn run_threads<W: Workload + Send>(
     Ok(Ran { tally, seconds: book.seconds(), seconds_by_start, processor_share })
 }
 
-/// Takes sheets until all threads have ended.
+/// Collects the threads' statistics and reports progress to `observer` until all threads have ended.
 fn watch(
     conduct: &Conduct,
     started: Instant,
@@ -239,15 +238,15 @@ fn watch(
     }
 }
 
-/// Sheets of all threads, merged.
+/// Merges the periodic statistics of all threads into per-second results.
 struct Book {
     /// Seconds that are not complete, by number, with their latencies.
     open: BTreeMap<u64, (Second, Latency)>,
     complete: Vec<Second>,
-    /// The latest quarter that each thread handed in.
+    /// The latest quarter-second interval that each thread has reported.
     latest: Vec<Option<u64>>,
     in_flight: Vec<usize>,
-    /// Answers of the last quarter of each thread.
+    /// The number of replies in each thread's latest interval.
     answered_lately: Vec<u64>,
     total: Second,
     by_start: ByStart,
@@ -332,7 +331,7 @@ fn reduced((second, latency): (Second, Latency)) -> Second {
 }
 
 impl Ran {
-    /// What was counted, as a phase of this name.
+    /// Converts the statistics into a [`Phase`] of the result file.
     pub fn phase(
         &self,
         name: &str,
@@ -369,7 +368,7 @@ impl Ran {
         }
     }
 
-    /// How well the threads did their part.
+    /// The generator's own statistics, such as CPU use and send delay.
     fn generator(&self, timing: Loop) -> Generator {
         let tally = &self.tally;
         let is_open = matches!(timing, Loop::Open { .. });
@@ -387,7 +386,7 @@ impl Ran {
     }
 }
 
-/// Why the figures are the generator's own, if they are. See the head of this file.
+/// Explains why the generator was the bottleneck, if it was. The module comment lists the conditions.
 fn limited(tally: &Tally, is_open: bool) -> Option<String> {
     let counts = tally.counts();
     let mut reasons = Vec::new();
@@ -422,7 +421,7 @@ fn limited(tally: &Tally, is_open: bool) -> Option<String> {
     (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
-/// As it stands in results.
+/// The name of a wire format in result files.
 pub fn format_name(format: Format) -> &'static str {
     match format {
         Format::Raw => "raw",

@@ -1,5 +1,5 @@
-//! How a load is done, as plain data: [`PhasePlan`] as it stands in a plan file, [`Plan`] for callers with a workload
-//! of their own, [`Conduct`] as the engine takes it.
+//! Load settings: [`PhasePlan`] for plan files, [`Plan`] for callers with their own workload, and [`Conduct`] for one
+//! generator thread.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,30 +15,31 @@ use super::sessions::IdKind;
 use crate::workload::{KeyOrder, Mix, Route};
 use violet_results::result::{Arrivals, Loop};
 
-/// Most logical clients or requests under way of one load; ids have room for them, and so has memory.
+/// The most logical clients or in-flight requests of one load. This many fit into request IDs and memory.
 pub const IN_FLIGHT_MAX: usize = 1 << 20;
-/// Requests under way of an open loop unless something else is asked for.
+/// The default limit on an open loop's in-flight requests.
 pub const IN_FLIGHT_USUAL: usize = 1 << 16;
-/// Rates beyond this are a slip of the pen.
+/// A higher rate, in requests per second, is rejected as a probable typo.
 const RATE_MAX: f64 = 1e7;
 
-/// One load at one setting, on numbered keys. All fields have defaults, so a plan file says only what differs.
+/// The settings of one load phase on numbered keys. Every field has a default, so a plan file may omit it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct PhasePlan {
-    /// What it is called in the result.
+    /// The phase's name in the result.
     pub name: String,
-    /// What repeats of one setting have in common; the name if empty.
+    /// The label shared by repetitions of one configuration. If empty, `name` is used.
     pub group: String,
     /// Open loop: requests a second. Not together with `clients`.
     pub rate: Option<f64>,
-    /// How the times of an open loop lie.
+    /// The arrival process of an open loop.
     pub arrivals: Arrivals,
     /// Closed loop: logical clients.
     pub clients: Option<usize>,
-    /// How long requests fall due. A `fill` or `read-all` ends with its keys, and takes no time limit if this is zero.
+    /// The length of the measurement window. A `fill` or `read-all` ends after its last key, and zero means no time
+    /// limit.
     pub seconds: f64,
-    /// Seconds of the same load before that count for nothing.
+    /// Seconds of unmeasured load before the window.
     pub warm_up: f64,
     /// What is done with the keys.
     pub work: Work,
@@ -48,13 +49,14 @@ pub struct PhasePlan {
     pub key_order: KeyOrder,
     /// Which server is asked: `first`, `random`, `zero-hop`.
     pub route: Route,
-    /// Milliseconds that each try waits for an answer; as many tries as there are numbers.
+    /// The timeout of each attempt. The length is the number of attempts.
     pub waits_ms: Vec<u64>,
-    /// Requests under way at which an open loop skips.
+    /// An open loop skips scheduled requests while this many are in flight.
     pub in_flight_max: usize,
-    /// How often a closed loop asks again after "overloaded", each time after the wait that the server names.
+    /// How often a closed loop reissues a request after "overloaded", each time after the backoff that the server
+    /// names.
     pub overload_restarts: u32,
-    /// Most requests that share a datagram; 1 = each has its own, as all servers take it.
+    /// The most requests per datagram. 1 disables batching and works with every server.
     pub batch: usize,
     /// The kind of request ID.
     pub ids: IdKind,
@@ -92,12 +94,12 @@ pub enum Work {
     Mix,
     /// Every key is put once, in a closed loop again until it is acknowledged.
     Fill,
-    /// Every key is read once and judged.
+    /// Every key is read once and verified.
     ReadAll,
 }
 
 impl PhasePlan {
-    /// A filling by this many clients.
+    /// A phase in which `clients` closed-loop clients write every key.
     pub fn fill(clients: usize) -> Self {
         Self {
             name: "fill".to_owned(),
@@ -110,10 +112,10 @@ impl PhasePlan {
         }
     }
 
-    /// How requests are timed.
+    /// The open or closed loop that `rate` or `clients` selects.
     ///
     /// # Errors
-    /// One sentence, when neither or both of rate and clients are given, or one is out of its range.
+    /// If neither or both of rate and clients are given, or one is out of its range.
     pub fn timing(&self) -> Result<Loop> {
         let place = &self.name;
         match (self.rate, self.clients) {
@@ -130,10 +132,10 @@ impl PhasePlan {
         }
     }
 
-    /// Whether everything is in its range and fits together.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the phase, the field and what would be right.
+    /// If a setting is invalid. The message names the field and its valid values.
     pub fn check(&self) -> Result<()> {
         self.timing()?;
         let place = &self.name;
@@ -157,16 +159,16 @@ impl PhasePlan {
         Ok(())
     }
 
-    /// What repeats have in common.
+    /// The label shared by repetitions of this phase: `group`, or `name` if that is empty.
     pub fn group(&self) -> &str {
         if self.group.is_empty() { &self.name } else { &self.group }
     }
 }
 
-/// How long each try of a request waits, from milliseconds as people write them.
+/// Validates per-attempt timeouts in milliseconds and converts them to durations.
 ///
 /// # Errors
-/// What would be right.
+/// Unless there are 1 to 16 timeouts, all above zero. The message states this rule.
 pub fn waits(waits_ms: &[u64]) -> Result<Vec<Duration>, &'static str> {
     if waits_ms.is_empty() || 16 < waits_ms.len() || waits_ms.contains(&0) {
         return Err("must be 1 to 16 numbers above 0, one per attempt");
@@ -174,7 +176,7 @@ pub fn waits(waits_ms: &[u64]) -> Result<Vec<Duration>, &'static str> {
     Ok(waits_ms.iter().map(|&ms| Duration::from_millis(ms)).collect())
 }
 
-/// How patient the course's clients of a generation are.
+/// The retry policy of the course's clients for a wire format.
 pub fn course_policy(format: Format) -> RetryPolicy {
     match format {
         Format::Raw => RetryPolicy::course_2016(),
@@ -182,64 +184,64 @@ pub fn course_policy(format: Format) -> RetryPolicy {
     }
 }
 
-/// A closed loop with a workload of the caller's.
+/// The settings of a closed loop whose workload the caller supplies.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The servers to ask; calls name an index.
+    /// The servers, indexed by `Call::server`.
     pub servers: Vec<SocketAddr>,
-    /// The protocol generation.
+    /// The wire format.
     pub format: Format,
-    /// How long each attempt waits; their number is the number of attempts.
+    /// The timeout of each attempt. The length is the number of attempts.
     pub waits: Vec<Duration>,
     /// Logical clients in this thread.
     pub clients: usize,
-    /// How long a client rests between an answer and its next request; zero for a closed loop.
+    /// A client's think time between a reply and its next request.
     pub rest: Duration,
     /// When clients stop starting requests; without it they go on until the workload ends them.
     pub window: Option<Duration>,
     /// After "overloaded", how often a client waits and asks again before that counts as the answer.
     pub overload_restarts_max: u32,
-    /// Whether such a restart draws a new server, as the 2019 clients do.
+    /// Whether a request that is reissued after "overloaded" goes to a random server, as with the 2019 clients.
     pub redraw_server: bool,
-    /// Seed of those draws.
+    /// The seed for the random choices of `redraw_server`.
     pub seed: u64,
 }
 
 /// When requests are made.
 #[derive(Clone, Debug)]
 pub enum Pace {
-    /// By clients, each of which asks when it is answered.
+    /// Closed loop: each client sends its next request when the previous one has ended.
     Closed {
-        /// How many.
+        /// The number of logical clients.
         clients: usize,
-        /// How long each rests after an answer.
+        /// A client's think time between a reply and its next request.
         rest: Duration,
     },
-    /// At the times of a schedule.
+    /// Open loop: requests are sent on a schedule, without waiting for replies.
     Open {
-        /// The times.
+        /// The send times.
         schedule: Schedule,
-        /// Requests under way at which slots are skipped.
+        /// An open loop skips scheduled requests while this many are in flight.
         in_flight_max: usize,
     },
 }
 
-/// What one engine does.
+/// The settings of one generator thread.
 #[derive(Clone, Debug)]
 pub struct Conduct {
-    /// The servers to ask; calls name an index.
+    /// The servers, indexed by `Call::server`.
     pub servers: Vec<SocketAddr>,
     /// Other servers that may answer as well.
     pub others: Vec<SocketAddr>,
-    /// The protocol generation.
+    /// The wire format.
     pub format: Format,
-    /// How long each attempt waits.
+    /// The timeout of each attempt. The length is the number of attempts.
     pub waits: Vec<Duration>,
     /// When requests are made.
     pub pace: Pace,
-    /// Requests that begin or fall due before this count for nothing.
+    /// Requests that start or are due during this initial period are not counted.
     pub warm_up: Duration,
-    /// For how long after it requests begin or fall due; without it the workload ends the run.
+    /// The length of the measurement window after the warm-up. With `None`, the workload ends the run.
     pub window: Option<Duration>,
     /// See [`Plan::overload_restarts_max`].
     pub overload_restarts_max: u32,
@@ -252,9 +254,9 @@ pub struct Conduct {
     pub plain_sockets: Option<usize>,
     /// The kind of request ID.
     pub ids: IdKind,
-    /// Of those draws.
+    /// The seed for the random choices of `redraw_server`.
     pub seed: u64,
-    /// Longest reply that is to be taken whole.
+    /// The longest reply that must be received without truncation.
     pub reply_bytes_max: usize,
 }
 

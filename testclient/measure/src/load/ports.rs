@@ -1,9 +1,10 @@
-//! The sockets of one engine: unconnected, because any replica may answer, with large buffers, in batches.
+//! The UDP sockets of one generator thread, with large buffers and batched I/O. They are unconnected, because any
+//! replica may reply.
 //!
-//! On Linux a batch is one `recvmmsg` or `sendmmsg`, and datagrams of one length to one server, of which a load of GETs
-//! has many, are packed into one message that the kernel cuts (`UDP_SEGMENT`). Packing is given up for good when the
-//! kernel refuses it, and not tried for datagrams that may not fit a packet of the network. Elsewhere each datagram is
-//! a call. Waiting is for a time in nanoseconds where the system can.
+//! On Linux, a batch is one `recvmmsg` or `sendmmsg`. Datagrams of equal length for one server, which are common with
+//! GETs, are *packed* into one GSO message (`UDP_SEGMENT`). GSO is not used for datagrams that may exceed the MTU, nor
+//! again for a server and size that the kernel has refused. Other systems take one call per datagram. Waits have
+//! nanosecond resolution where the system supports it.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,13 +15,13 @@ pub use batched::Ports;
 #[cfg(not(target_os = "linux"))]
 pub use plain::Ports;
 
-/// Datagrams that one receive takes, and that leave together.
+/// The most datagrams per receive or send call.
 pub const BATCH: usize = 64;
 
-/// A datagram that is to leave, and the index of its server.
+/// An outgoing datagram and the index of its server.
 pub type Leaving<'a> = (&'a [u8], usize);
 
-/// The address that a socket for these servers is bound to. One of IPv6 reaches those of IPv4 as well.
+/// The wildcard address to bind: IPv6 if any server needs it, since such a socket also reaches IPv4 servers.
 fn any_address(servers: &[SocketAddr]) -> IpAddr {
     match servers.iter().any(SocketAddr::is_ipv6) {
         true => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -28,7 +29,7 @@ fn any_address(servers: &[SocketAddr]) -> IpAddr {
     }
 }
 
-/// Servers as a socket that is bound to [`any_address`] must address them.
+/// The servers' addresses, with IPv4 mapped to IPv6 if [`any_address`] is IPv6.
 fn addressed(servers: &[SocketAddr]) -> impl Iterator<Item = SocketAddr> {
     let is_mapped = any_address(servers).is_ipv6();
     servers.iter().map(move |server| match server {
@@ -37,13 +38,13 @@ fn addressed(servers: &[SocketAddr]) -> impl Iterator<Item = SocketAddr> {
     })
 }
 
-/// A sender as it stands in a list of servers.
+/// Converts an IPv4-mapped source address to IPv4, so that it matches the server list.
 fn sender(from: SocketAddr) -> SocketAddr {
     (from.ip().to_canonical(), from.port()).into()
 }
 
-/// Bytes between two slots of a receive buffer: not a multiple of a page, or all slots would share a few lines of the
-/// cache.
+/// The stride between the slots of a receive buffer: not a multiple of a page, or all slots would share a few cache
+/// sets.
 fn slot_bytes(reply_bytes_max: usize) -> usize {
     reply_bytes_max.next_multiple_of(128) + 64
 }
@@ -60,9 +61,9 @@ mod batched {
     use super::{BATCH, Duration, Leaving, SocketAddr, addressed, any_address, io, sender, slot_bytes};
     use crate::sockets::{self, Inbox, Outbox};
 
-    /// Longest datagram that is packed where it may leave this machine: with its headers it fits any usual network.
+    /// The longest datagram sent with GSO to a non-loopback address. With its headers, it fits any common MTU.
     const PACKED_BYTES_MAX: usize = 1_200;
-    /// Longest that is packed on loopback, whose packets are 64 KiB.
+    /// The longest datagram sent with GSO on loopback, whose MTU is 64 KiB.
     const PACKED_BYTES_MAX_LOOPBACK: usize = 16_000;
 
     /// Sockets, and memory for one batch.
@@ -72,7 +73,7 @@ mod batched {
         inbox: Inbox<SockaddrStorage>,
         outbox: Outbox<SockaddrStorage>,
         addresses: Vec<SockaddrStorage>,
-        /// Up to this length datagrams are packed; 0 = never.
+        /// For each server, the longest datagram to send with GSO; 0 disables GSO.
         packed_bytes_max: Vec<usize>,
     }
 
@@ -80,7 +81,7 @@ mod batched {
         /// Opens `count` sockets that ask these servers.
         ///
         /// # Errors
-        /// As the system says.
+        /// If a socket cannot be opened or configured.
         pub fn open(count: usize, servers: &[SocketAddr], reply_bytes_max: usize) -> io::Result<Self> {
             let opened = (0..count).map(|_| sockets::open_at(any_address(servers), 0));
             let opened = opened.collect::<io::Result<Vec<_>>>()?;
@@ -115,10 +116,10 @@ mod batched {
             self.receive_buffer_bytes
         }
 
-        /// Takes what has come to a socket, up to a batch, without waiting; how many datagrams.
+        /// Receives up to one batch from a socket without blocking. Returns the number of datagrams.
         ///
         /// # Errors
-        /// As the system says, but for servers that are not there.
+        /// Any socket error except `ConnectionRefused`, which only means that a server is down.
         pub fn receive(&mut self, port: usize) -> io::Result<usize> {
             match self.inbox.receive(self.sockets[port].as_raw_fd(), MsgFlags::MSG_DONTWAIT) {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(0),
@@ -131,9 +132,9 @@ mod batched {
             self.inbox.datagrams().map(|(datagram, from)| (datagram, from.as_ref().and_then(address_of)))
         }
 
-        /// Sends a batch; how many datagrams the kernel did not take.
+        /// Sends a batch. Returns the number of datagrams that the kernel rejected.
         pub fn send(&mut self, port: usize, batch: &mut [Leaving<'_>]) -> usize {
-            // Equal lengths to equal servers side by side; the order among requests under way means nothing.
+            // Sorting groups datagrams by length and server for GSO. The order of in-flight requests does not matter.
             batch.sort_unstable_by_key(|(datagram, server)| (datagram.len(), *server));
             let lengths = batch.chunk_by(|(one, _), (other, _)| one.len() == other.len());
             let mut singles = [(&[][..], 0); BATCH];
@@ -185,7 +186,8 @@ mod batched {
             failed
         }
 
-        /// Sends each of these runs of datagrams of one length as one message, or two if it is too long for one.
+        /// Sends each run of equal-length datagrams with GSO, in several messages if it is too long for one. Returns
+        /// the number of datagrams that the kernel rejected.
         fn send_runs(
             &mut self,
             port: usize,
@@ -219,8 +221,7 @@ mod batched {
             if done == messages.len() {
                 return 0;
             }
-            // The kernel refused to pack. From now on these servers get single datagrams, beginning with those that are
-            // left.
+            // The kernel refused GSO. From now on, datagrams of this size or larger go to these servers individually.
             let first_left: usize = messages[..done].iter().map(|message| message.len()).sum();
             let left: Vec<Leaving<'_>> =
                 runs.iter().flat_map(|run| &datagrams[run.clone()]).skip(first_left).copied().collect();
@@ -228,10 +229,10 @@ mod batched {
             self.send_singles(port, &left)
         }
 
-        /// Sleeps until something comes to any socket, or for this long.
+        /// Blocks until a socket is readable or `limit` has passed.
         ///
         /// # Errors
-        /// As the system says.
+        /// If polling fails.
         pub fn wait(&mut self, limit: Duration) -> io::Result<()> {
             let mut descriptors: Vec<PollFd<'_>> = self
                 .sockets
@@ -252,7 +253,7 @@ mod batched {
     }
 }
 
-/// Also built for tests on Linux, so that it does not rot.
+/// The portable implementation. It is also built for tests on Linux, so that it does not rot.
 #[cfg(any(test, not(target_os = "linux")))]
 mod plain {
     use mio::net::UdpSocket;
@@ -277,7 +278,7 @@ mod plain {
         /// Opens `count` sockets that ask these servers.
         ///
         /// # Errors
-        /// As the system says.
+        /// If a socket cannot be opened or configured.
         pub fn open(count: usize, servers: &[SocketAddr], reply_bytes_max: usize) -> io::Result<Self> {
             let poll = Poll::new()?;
             let mut sockets = Vec::with_capacity(count);
@@ -317,10 +318,10 @@ mod plain {
             self.receive_buffer_bytes
         }
 
-        /// Takes what has come to a socket, up to a batch, without waiting; how many datagrams.
+        /// Receives up to one batch from a socket without blocking. Returns the number of datagrams.
         ///
         /// # Errors
-        /// None here; a socket that fails has nothing for us.
+        /// Never: a socket error just ends the batch.
         pub fn receive(&mut self, port: usize) -> io::Result<usize> {
             self.received.clear();
             for slot in self.memory.chunks_exact_mut(self.slot_bytes) {
@@ -338,7 +339,7 @@ mod plain {
             slots.zip(&self.received).map(|(slot, &(bytes, from))| (&slot[..bytes], Some(sender(from))))
         }
 
-        /// Sends a batch; how many datagrams the kernel did not take.
+        /// Sends a batch. Returns the number of datagrams that the kernel rejected.
         pub fn send(&mut self, port: usize, batch: &mut [Leaving<'_>]) -> usize {
             let socket = &self.sockets[port];
             batch
@@ -347,11 +348,11 @@ mod plain {
                 .count()
         }
 
-        /// Sleeps until something comes to any socket, or for this long; what came before does not wake it, so take
-        /// everything first.
+        /// Blocks until a datagram arrives or `limit` has passed. Polling is edge-triggered, so drain the sockets
+        /// first.
         ///
         /// # Errors
-        /// As the system says.
+        /// If polling fails.
         pub fn wait(&mut self, limit: Duration) -> io::Result<()> {
             match self.poll.poll(&mut self.events, Some(limit)) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error),

@@ -1,19 +1,19 @@
-//! Timers that fire when they should, and the processor time that a thread has really worked.
+//! Timer precision and CPU time accounting for a generator thread.
 
 use std::time::Duration;
 
 use super::Nanos;
 
-/// Lets this thread's timers fire when they should, where the system knows of such a thing.
+/// Sets this thread's timer slack to 1 ns on Linux.
 pub fn be_punctual() {
     #[cfg(target_os = "linux")]
     if let Some(slack) = std::num::NonZeroU64::new(1) {
-        // Without it the thread is some tens of microseconds later, which its lateness tells.
+        // On failure, the thread wakes tens of microseconds later, which shows in the reported send delay.
         let _ = rustix::thread::set_current_timer_slack(Some(slack));
     }
 }
 
-/// Processor time of this thread from the start on, without turns in which it only looked at the clock.
+/// This thread's CPU time since [`Self::start`], minus the time reported as busy-waiting.
 #[derive(Debug, Default)]
 pub struct ProcessorTime {
     started: Option<Duration>,
@@ -21,22 +21,22 @@ pub struct ProcessorTime {
 }
 
 impl ProcessorTime {
-    /// Whether it counts.
+    /// Whether [`Self::start`] has been called.
     pub fn is_started(&self) -> bool {
         self.started.is_some()
     }
 
-    /// Counts from now on.
+    /// Starts measuring from zero.
     pub fn start(&mut self) {
         *self = Self { started: Some(thread_time()), idle_nanos: 0 };
     }
 
-    /// Notes that this thread only looked at the clock for so long.
+    /// Records time spent busy-waiting.
     pub fn idle(&mut self, nanos: Nanos) {
         self.idle_nanos += nanos;
     }
 
-    /// Processor time that was used, without the time of such looks.
+    /// The CPU time used, minus the recorded busy-waiting.
     pub fn busy(&self) -> Duration {
         let used = self.started.map_or(Duration::ZERO, |started| thread_time().saturating_sub(started));
         used.saturating_sub(Duration::from_nanos(self.idle_nanos))

@@ -1,27 +1,27 @@
-//! The times of an open loop. They follow from seed, rate and the request's number alone: a generator that is late, or
-//! a server that stalls, moves none of them.
+//! The send times of an open loop. They depend only on the seed, the rate and the request number, so neither a late
+//! generator nor a stalled server shifts them.
 //!
-//! With several threads the requests of a constant schedule are dealt out in turn; of a Poisson schedule each thread
-//! has one of its own with its share of the rate, which together are Poisson again.
+//! Threads share a constant schedule round-robin. With Poisson arrivals, each thread has an independent schedule at its
+//! share of the rate, and their sum is Poisson too.
 
 use super::Nanos;
 use crate::values::Random;
 use violet_results::result::Arrivals;
 
-/// When requests are due; the next is always known.
+/// One thread's sequence of send times.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     arrivals: Arrivals,
-    /// Between two requests of this thread, on average.
+    /// The mean interval between this thread's requests.
     gap_nanos: f64,
-    /// Of the first request, for constant distances.
+    /// The time of the first request, with constant arrivals.
     offset_nanos: f64,
-    /// Of the next request.
+    /// The index of the next request.
     index: u64,
     /// Consecutive requests of a constant schedule that are due at once.
     group: u64,
     random: Random,
-    /// Sum of the distances so far; fractions of nanoseconds add up.
+    /// The time of the next request. It is a float, so that fractions of nanoseconds accumulate.
     at_nanos: f64,
 }
 
@@ -54,7 +54,7 @@ impl Schedule {
         }
     }
 
-    /// An exponential distance: the logarithm of a number in (0, 1].
+    /// Draws an exponentially distributed interval, from the logarithm of a uniform number in (0, 1].
     fn draw(&mut self) -> f64 {
         let unit = ((self.random.next() >> 11) + 1) as f64 / (1u64 << 53) as f64;
         -unit.ln() * self.gap_nanos
@@ -65,16 +65,16 @@ impl Schedule {
         self.at_nanos as Nanos
     }
 
-    /// Between two requests, on average.
+    /// The mean interval between this thread's requests.
     pub fn mean_gap(&self) -> Nanos {
         self.gap_nanos as Nanos
     }
 
-    /// Goes on to the request after it.
+    /// Advances to the following request.
     pub fn advance(&mut self) {
         self.index += 1;
         self.at_nanos = match self.arrivals {
-            // Not by adding up: after hours that would be off.
+            // Summing the intervals instead would accumulate rounding errors over hours.
             Arrivals::Constant => {
                 self.offset_nanos + (self.index - self.index % self.group) as f64 * self.gap_nanos
             }

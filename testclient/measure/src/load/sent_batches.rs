@@ -1,13 +1,13 @@
-//! Requests that share a datagram ([`violet_client::wire::batch`]): which of them travel together, and who is in which.
+//! Packs requests into batch datagrams ([`violet_client::wire::batch`]) and remembers which requests each one holds.
 //!
-//! **Repeats.** A server remembers every request of a batch by the bytes of its own datagram, as if that had come alone. So
-//! whatever it comes in again, it is executed once, as long as these bytes stay as they are; only what is around them is
-//! ever made anew. What is around them decides how long the others wait: the server says nothing to the repeat of a write
-//! that is still running, and holds the answers of a whole batch back until the last is there, for a second at most.
-//! Therefore a repeat travels neither with new requests nor with those of another batch. When all requests of a batch go
-//! again, they go as the same datagram, which the server knows while the first one is in progress.
+//! **Retries.** A server deduplicates each request of a batch by its own bytes, as if it had arrived alone. Only the
+//! enclosing batch is ever re-encoded, so a request is executed once, whichever batch carries it. The grouping does
+//! affect latency: the server ignores the retry of a write that is still running, and holds back a batch's replies
+//! until all are ready, for at most a second. A retry is therefore never packed with new requests or with those of
+//! another batch. If all requests of a batch are retried, the identical datagram is sent, which the server recognizes
+//! while the original is in progress.
 //!
-//! Deliberately not here: when a request goes again, and what its answer is worth.
+//! Deliberately not here: when to retry, and checking replies.
 
 use violet_client::Format;
 use violet_client::wire::batch::{Batch, REQUESTS_MAX};
@@ -17,51 +17,51 @@ use super::ids::Ids;
 use super::ports::{BATCH, Leaving};
 use super::slot::Slot;
 
-/// Requests whose places in datagrams are remembered: twice as many as are usually under way at most. Of older ones it is not
-/// known that they were left out, so they wait for their time.
+/// The number of recent requests whose batch is remembered: twice the default in-flight limit. If a reply omits an
+/// older request, that goes unnoticed, and the request waits for its timeout.
 const KNOWN: usize = 1 << 17;
-/// Stands in an id where that of a single request has its slot, of which there are fewer.
+/// The bit in an ID's slot field that marks a batch. Real slot indexes are smaller.
 const MARK: usize = 1 << 31;
 
-/// A request as the engine knows it: its slot and its number.
+/// A request's slot index and sequence number.
 pub type Passenger = (u32, u64);
 
-/// Requests that left in one datagram.
+/// The requests sent in one datagram, as a range of positions in the history of all batched requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentBatch {
-    /// Running number of the first place.
+    /// The position of the batch's first request.
     first: u64,
-    /// How many places there are.
+    /// The number of requests.
     count: usize,
 }
 
 impl SentBatch {
-    /// Of a request that has not left yet.
+    /// The placeholder for a request that has not been sent yet.
     const NONE: Self = Self { first: u64::MAX, count: 0 };
 
-    /// The batch that an id names, as [`Ids::read`] takes it apart; `None` for that of a single request.
+    /// The batch for an ID that [`Ids::read`] has decoded; `None` if the ID is a single request's.
     pub fn of_id((slot, first): (usize, u64)) -> Option<Self> {
         let count = slot ^ MARK;
         (1..=REQUESTS_MAX).contains(&count).then_some(Self { first, count })
     }
 
-    /// The numbers of its places.
+    /// The positions of the batch's requests.
     pub fn places(self) -> std::ops::Range<u64> {
         self.first..self.first + self.count as u64
     }
 }
 
-/// Puts requests together, and knows where they are.
+/// Packs requests into batches and remembers the contents of recent batches.
 pub struct SentBatches {
-    /// Most requests in one.
+    /// The most requests per batch.
     size: usize,
-    /// Who has which place; a place is used again after [`KNOWN`] others.
+    /// A ring buffer of the last [`KNOWN`] requests, indexed by position.
     passengers: Vec<Passenger>,
-    /// Number of the next place.
+    /// The next position to assign.
     next: u64,
-    /// By slot: what its request left in last.
+    /// For each slot, the batch in which its request was last sent.
     latest: Vec<SentBatch>,
-    /// What is ready to leave, and its servers. The memory is used again.
+    /// Encoded datagrams with their server indexes. The buffers are reused.
     ready: Vec<(Vec<u8>, usize)>,
     ready_count: usize,
 }
@@ -79,13 +79,13 @@ impl SentBatches {
         }
     }
 
-    /// Who has this place, if that is still known.
+    /// The request at a position, unless its entry has been overwritten.
     pub fn passenger(&self, place: u64) -> Option<Passenger> {
         let is_known = place < self.next && self.next - place <= KNOWN as u64;
         is_known.then(|| self.passengers[place as usize % KNOWN])
     }
 
-    /// Sorts requests so that those stand side by side that travel together, the oldest first, each once.
+    /// Sorts requests by server, previous batch and age, so that a batch's requests are adjacent. Removes duplicates.
     pub fn sort(&mut self, slots: &[Slot], leaving: &mut Vec<Passenger>) {
         self.latest.resize(slots.len(), SentBatch::NONE);
         leaving.sort_unstable_by_key(|&(slot, number)| {
@@ -95,14 +95,14 @@ impl SentBatches {
         leaving.dedup();
     }
 
-    /// Where a request goes, and what it left in before.
+    /// A request's server and previous batch. Only requests that agree on both may share a datagram.
     fn way(&self, slots: &[Slot], slot: u32) -> (u32, SentBatch) {
         let index = slot as usize;
         let is_new = slots[index].first_sent == NEVER;
         (slots[index].server, if is_new { SentBatch::NONE } else { self.latest[index] })
     }
 
-    /// Makes datagrams of sorted requests, as many as leave together; how many requests are in them.
+    /// Encodes sorted requests into at most [`BATCH`] datagrams. Returns the number of requests consumed.
     pub fn pack(&mut self, slots: &[Slot], leaving: &[Passenger], format: Format, ids: &Ids) -> usize {
         self.ready_count = 0;
         let mut rest = leaving;
@@ -132,7 +132,7 @@ impl SentBatches {
         leaving.len() - rest.len()
     }
 
-    /// Gives places to requests that have not travelled together before.
+    /// Records a new batch and assigns consecutive positions to its requests.
     fn board(&mut self, passengers: &[Passenger]) -> SentBatch {
         let sent_batch = SentBatch { first: self.next, count: passengers.len() };
         for (place, &passenger) in sent_batch.places().zip(passengers) {

@@ -1,51 +1,51 @@
-//! What an engine hands in while it runs.
+//! The statistics that a generator thread submits four times a second.
 
 use std::time::Duration;
 
 use super::{Nanos, Verdict};
 use violet_results::result::Latency;
 
-/// How often sheets are handed in, and signals looked at.
+/// The interval at which a thread submits its statistics and checks the stop flag.
 pub const SHEET: Nanos = 250_000_000;
-/// Sheets in a second.
+/// Reporting intervals per second.
 pub const QUARTERS: u64 = 4;
 
-/// What was seen since the last sheet: for the second-by-second account and for the observer.
+/// One thread's statistics for a quarter of a second. They feed the per-second results and the progress reports.
 #[derive(Debug)]
 pub struct Sheet {
-    /// Quarter of a second since requests count; those of the warm-up are left out.
+    /// The index of this quarter-second interval, counted from the end of the warm-up.
     pub quarter: u64,
     /// Requests that began or fell due.
     pub offered: u64,
-    /// Answers.
+    /// Replies received.
     pub answered: u64,
-    /// Good ones.
+    /// Correct replies.
     pub good: u64,
-    /// Wrong ones.
+    /// Incorrect replies.
     pub wrong: u64,
-    /// Requests given up.
+    /// Requests that timed out on all attempts.
     pub timed_out: u64,
-    /// Requests under way at its end.
+    /// Requests in flight at the end of the interval.
     pub in_flight: usize,
-    /// Corrected latencies of the answers, and how long requests that were given up were waited for.
+    /// The time from each request's scheduled start to its reply or final timeout.
     pub latency: Latency,
-    /// Those of its outcomes whose requests fell due in another second.
+    /// The outcomes in this interval whose requests were scheduled in a different second.
     pub carried: Vec<Carried>,
 }
 
-/// How a request of another second ended.
+/// The outcome of a request that was scheduled in one second and ended in another.
 #[derive(Clone, Copy, Debug)]
 pub struct Carried {
-    /// The second in which it fell due.
+    /// The second in which the request was scheduled.
     pub second: u64,
-    /// Its corrected latency.
+    /// The latency from the scheduled send time.
     pub latency: Duration,
     /// `None` if it timed out.
     pub verdict: Option<Verdict>,
 }
 
 impl Sheet {
-    /// Nothing seen.
+    /// Creates empty statistics for the interval `quarter`.
     pub fn new(quarter: u64) -> Self {
         Self {
             quarter,

@@ -1,74 +1,74 @@
-//! What the engine keeps of a request under way, and how it remembers those that have ended.
+//! The state of an in-flight request, and the outcome that is kept after it ends.
 
 use super::{NEVER, Nanos};
 use crate::tally::Kind;
 
-/// Where a slot stands.
+/// What the slot is waiting for, if anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// Between requests, or finished for good.
     Idle,
     /// Waiting for a reply.
     Waiting,
-    /// Told to come back later.
+    /// Backing off after an "overloaded" reply.
     Paused,
-    /// Answered, and not yet to ask again.
+    /// In the think time before the client's next request.
     Resting,
 }
 
-/// A place for one request under way, and its datagram for the retries.
+/// The state of one in-flight request, including its datagram for retries.
 pub struct Slot {
     /// The request's running number.
     pub number: u64,
-    /// Where it stands.
+    /// What the slot is waiting for, if anything.
     pub state: State,
-    /// What is asked, for counting.
+    /// The operation type under which the request is counted.
     pub kind: Kind,
-    /// The same as on the wire.
+    /// The command code on the wire.
     pub command: u32,
     /// Index of the server that is asked.
     pub server: u32,
-    /// The socket that it leaves by.
+    /// The index of the socket that sends the request.
     pub port: u32,
-    /// Attempts that left or are about to.
+    /// The number of attempts sent or queued.
     pub attempts: u32,
-    /// How often it was asked again after "overloaded".
+    /// How often the request was reissued after "overloaded".
     pub restarts: u32,
-    /// Whether it counts, as those of the warm-up do not.
+    /// False for a request of the warm-up.
     pub is_counted: bool,
-    /// When it was to leave.
+    /// The scheduled send time.
     pub due: Nanos,
-    /// When its first datagram left; never, before that.
+    /// When the first attempt was sent; `NEVER` until then.
     pub first_sent: Nanos,
-    /// When the latest did.
+    /// When the latest attempt was sent.
     pub last_sent: Nanos,
-    /// Of the value that it carries.
+    /// The length of the request's value.
     pub value_bytes: u32,
-    /// As it leaves.
+    /// The encoded request.
     pub datagram: Vec<u8>,
 }
 
-/// How a request ended, as far as a surplus reply needs it.
+/// How a request ended, kept to classify further replies to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Fate {
-    /// Not at all yet.
+    /// Still in flight.
     Open,
-    /// With an answer to its only datagram.
+    /// Answered without a retry.
     AnsweredAtOnce,
-    /// With an answer after it was sent again.
+    /// Answered after a retry.
     AnsweredAfterRetry,
-    /// Without.
+    /// Timed out on all attempts.
     GivenUp,
 }
 
 impl Slot {
-    /// Whether its request has left more than once.
+    /// Whether the request has been sent more than once.
     pub fn was_retried(&self) -> bool {
         self.first_sent < self.last_sent
     }
 
-    /// An empty one that sends by this socket.
+    /// Creates an idle slot that uses the socket with index `port`.
     pub fn new(port: usize) -> Self {
         Self {
             number: 0,

@@ -19,7 +19,7 @@ use crate::routes::Routes;
 use crate::tally::Tally;
 use crate::values::Random;
 
-/// Both sides of an episode get the same requests.
+/// Fixed, so that both runs of a flame graph comparison get the same requests.
 const SEED: u64 = 1;
 
 /// The node that receives a request.
@@ -49,7 +49,7 @@ impl Entry {
 pub struct Steady {
     /// The nodes.
     pub servers: Vec<SocketAddr>,
-    /// Which of them receives a request.
+    /// Which node receives a request.
     pub entry: Entry,
     /// Requests per second.
     pub rate: u32,
@@ -59,7 +59,7 @@ pub struct Steady {
     pub format: Format,
     /// The kind of request ID.
     pub ids: IdKind,
-    /// Sockets, which take turns.
+    /// The number of sockets, which are used round-robin.
     pub sockets: usize,
     /// The number of keys.
     pub keys: usize,
@@ -67,7 +67,7 @@ pub struct Steady {
     pub value_bytes: usize,
     /// The share of GETs; the rest are PUTs.
     pub gets_percent: usize,
-    /// A later reply does not count.
+    /// The timeout of a request's only attempt.
     pub timeout: Duration,
     /// Requests that are due before this are not counted.
     pub warm_up: Duration,

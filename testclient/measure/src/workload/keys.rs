@@ -1,9 +1,8 @@
-//! Numbered keys on a cluster: asked for by the load engine, and their answers judged.
+//! A workload on numbered keys, which generates requests and verifies their replies.
 //!
-//! The names of keys are the run's own ([`KeyNames`]); values follow from number and version ([`Contents`]), what was
-//! acknowledged stands in a [`Ledger`]. The keys are dealt out to the threads of a load, thread t of n has every n-th
-//! from t on, so no thread waits for another. What is known outlives a phase: keys that one phase wrote are judged in
-//! the next.
+//! Key names are unique to the run ([`KeyNames`]), values derive from key number and version ([`Contents`]), and a
+//! [`Ledger`] tracks acknowledged writes. The keys are sharded: thread t of n owns every n-th key from t on, so no
+//! thread waits for another. The ledger outlives a phase, so later phases verify what earlier ones wrote.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -20,11 +19,11 @@ use crate::names::KeyNames;
 use crate::routes::Routes;
 use crate::values::{Contents, Random};
 
-/// How often a filling puts a key that is not acknowledged.
+/// How often a fill phase reissues an unacknowledged PUT.
 const FILL_TRIES_MAX: u8 = 20;
 /// Most keys of a set; their numbers have four bytes, half of which are left for keys that are never written.
 pub const KEYS_MAX: usize = 1 << 31;
-/// Most threads.
+/// The most generator threads of a load.
 pub const THREADS_MAX: usize = 64;
 
 /// Which servers are asked, and in what format.
@@ -32,20 +31,20 @@ pub const THREADS_MAX: usize = 64;
 pub struct Target {
     /// The servers.
     pub servers: Vec<SocketAddr>,
-    /// Others of their cluster, which are not asked and may answer all the same.
+    /// Other members of the cluster, which get no requests but may send replies.
     pub others: Vec<SocketAddr>,
-    /// The protocol generation.
+    /// The wire format.
     pub format: Format,
 }
 
-/// A set of keys with what is known of each.
+/// A set of numbered keys and the versions that each may currently have.
 pub struct Keys {
-    /// The servers that hold them.
+    /// The servers that store the keys.
     pub target: Target,
-    /// Start of the run; phases tell when they began from here.
+    /// The start of the run. Phases report their start times relative to it.
     pub run_started: Instant,
     seed: u64,
-    /// Of the draws of phases; each phase has its own.
+    /// The number of phases so far. It gives each phase its own random seed.
     phases_begun: u64,
     shards: Vec<Shard>,
 }
@@ -55,10 +54,10 @@ struct Shard {
     ledger: Ledger,
     contents: Contents,
     names: KeyNames,
-    /// Number of the first key, and from one to the next.
+    /// The number of the shard's first key. The others follow at intervals of `step`.
     first: u64,
     step: u64,
-    /// The next key that is never written.
+    /// The number of the next never-written key, for reads that must miss.
     absent_next: u64,
     faults: Faults,
 }
@@ -81,7 +80,7 @@ impl Keys {
     /// `count` keys that were never written, for loads of this many threads.
     ///
     /// # Errors
-    /// One sentence, when there are too many or too few of something.
+    /// If `count` or `threads` is out of range.
     pub fn new(
         target: Target,
         count: usize,
@@ -132,12 +131,12 @@ impl Keys {
         self.shards.iter().map(of_shard).sum()
     }
 
-    /// All of them by name, stored or not.
+    /// All keys of the set, whether stored or not.
     pub fn names(&self) -> impl Iterator<Item = Key> {
         self.shards.iter().flat_map(Shard::keys)
     }
 
-    /// All faults since the last call; each phase notes its own.
+    /// Returns and clears the faults found since the last call, so that each phase reports its own.
     pub fn take_faults(&mut self) -> Faults {
         let mut faults = Faults::default();
         self.shards.iter_mut().for_each(|shard| faults.add(&std::mem::take(&mut shard.faults)));
@@ -147,7 +146,7 @@ impl Keys {
     /// The workloads of a phase, one for each thread, and the seed of its schedule.
     ///
     /// # Errors
-    /// One sentence, when the servers tell no table for a zero-hop route.
+    /// If the route is zero-hop and no server returns a routing table.
     pub(crate) fn begin_phase(&mut self, plan: &PhasePlan) -> Result<(Vec<KeyLoad<'_>>, u64)> {
         let routes = match plan.route {
             Route::ZeroHop => Some(Routes::learn(&self.target.servers, self.target.format)?),
@@ -177,11 +176,11 @@ impl Keys {
     }
 }
 
-/// What is under way in one place of the engine.
+/// The request that is in flight in one of the generator's slots.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     operation: OperationKind,
-    /// A read of this number, which is beyond the keys.
+    /// The key number, if this is a read of a never-written key.
     absent: Option<u64>,
     tries: u8,
 }
@@ -198,9 +197,9 @@ pub(crate) struct KeyLoad<'a> {
     format: Format,
     servers: usize,
     random: Random,
-    /// Of a work that goes through all keys.
+    /// The next key index of a fill or read-all phase.
     next_index: usize,
-    /// Keys that a filling must put again, and how often it has.
+    /// The keys that a fill phase must write again, as (index, failed PUTs so far).
     again: Vec<(usize, u8)>,
     under_way: Vec<Place>,
 }
@@ -214,7 +213,7 @@ impl KeyLoad<'_> {
         }
     }
 
-    /// What to do next: operation, index and how often that was tried.
+    /// The next request as (operation, key index, earlier failures); `None` when no keys are left.
     fn choose(&mut self) -> Option<(OperationKind, usize, u8)> {
         let operation = match self.work {
             Work::Mix => {

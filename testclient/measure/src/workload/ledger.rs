@@ -1,42 +1,42 @@
-//! What is known of every key, in 20 bytes each, so that an answer can be judged while many requests for one key are
-//! under way. Everything in this program that judges reads does it by this rule.
+//! Tracks which versions each key may have, in 20 bytes per key, so that a reply can be verified while many requests
+//! for its key are in flight. Everything in this program that verifies reads uses this rule.
 //!
 //! Every write of a key has a version that is larger than all before it: even for a PUT, odd for a REMOVE, so a version
 //! tells what it did. A read may find the version that was possible when it began, or any that began since. *Possible*
 //! are all versions from a floor on; when a write is acknowledged, all writes that had ended before it began are
-//! overwritten, so the floor rises to the oldest write that was under way then. Writes under way of one key are a list
-//! through the places of their requests, oldest first, which makes that O(1). It is exact for a key with one writer.
-//! Of several writers, one that takes long keeps possible what others have overwritten meanwhile.
+//! overwritten, so the floor rises to the oldest write that was in flight then. A key's in-flight writes form a linked
+//! list through their request slots (`place`), oldest first, which makes that O(1). It is exact for a key with one
+//! writer. With several writers, a slow write keeps versions acceptable that the others have since overwritten.
 //!
-//! A write without an answer may take effect at any time later. Such versions are kept beside, and looked at only when
-//! a read would otherwise be called wrong. A [strict](Ledger::strict) ledger allows it only until its client gives up.
-//! Deliberately not here: whether later reads see at least what earlier ones saw.
+//! A write without an answer may take effect at any time later. Such versions are kept separately, and consulted only
+//! when a read would otherwise be called wrong. A [strict](Ledger::strict) ledger allows it only until its client gives
+//! up. Deliberately not here: whether later reads see at least what earlier ones saw.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// No place.
+/// The null link in a list of in-flight writes.
 const NONE: u32 = u32::MAX;
-/// Most writes without an answer that are remembered; beyond, nothing is called stale, missing or back any more.
+/// The most unacknowledged writes that are remembered. Beyond it, no reply is reported as stale, missing or revived.
 const UNKNOWN_MAX: usize = 1 << 18;
-/// Most keys with faults that are told apart.
+/// The most distinct keys that a thread records for each kind of fault.
 const FAULTY_KEYS_MAX: usize = 1 << 16;
-/// How many versions before the possible ones are looked through, to call a value stale rather than wrong.
+/// How many extra older versions are tried, to classify a value as stale rather than wrong.
 const STALE_LOOKBACK: u32 = 128;
-/// Most possible versions that are tried where the format carries no version.
+/// At least this many recent versions are tried to identify a value whose reply has no usable version.
 const POSSIBLE_TRIED: u32 = 4_096;
 
-/// What is known of a key.
+/// The possible versions and in-flight writes of one key.
 #[derive(Clone, Copy, Debug)]
 struct State {
-    /// The largest version that was begun.
+    /// The version of the latest write that was started.
     newest: u32,
-    /// The smallest that may be stored, writes without an answer not counted.
+    /// The oldest version that may be stored, apart from unacknowledged writes.
     floor: u32,
-    /// The largest that was a removal.
+    /// The version of the latest REMOVE that was started.
     removal: u32,
-    /// The place of the oldest write under way.
+    /// The slot of the key's oldest in-flight write, or [`NONE`].
     oldest: u32,
-    /// The place of the youngest.
+    /// The slot of the key's newest in-flight write, or [`NONE`].
     youngest: u32,
 }
 const _: () = assert!(size_of::<State>() == 20);
@@ -44,17 +44,17 @@ const _: () = assert!(size_of::<State>() == 20);
 /// Version 1 is odd: as if every key had been removed.
 const NEVER_WRITTEN: State = State { newest: 1, floor: 1, removal: 1, oldest: NONE, youngest: NONE };
 
-/// A request under way.
+/// An in-flight read or write.
 #[derive(Clone, Copy, Debug)]
 struct UnderWay {
     index: u32,
-    /// Of a write, its own; of a read, the newest when it began.
+    /// A write's own version. For a read, the key's newest version when it started.
     version: u32,
     /// The smallest version that is possible if this write is acknowledged, or that this read may find.
     floor: u32,
-    /// The newest version when it began, its own not counted.
+    /// The key's newest version just before this request started.
     before: u32,
-    /// The write before it of the same key, by place.
+    /// The slot of the previous in-flight write of the same key, or [`NONE`].
     older: u32,
     younger: u32,
 }
@@ -66,7 +66,7 @@ pub enum Fault {
     Missing,
     /// A value that an acknowledged one has replaced.
     Stale,
-    /// A value that an acknowledged removal has ended.
+    /// A value that an acknowledged REMOVE had deleted.
     Revived,
     /// Bytes that were never written there.
     Wrong,
@@ -75,10 +75,10 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All of them.
+    /// All kinds of fault.
     pub const ALL: [Self; 5] = [Self::Missing, Self::Stale, Self::Revived, Self::Wrong, Self::Invented];
 
-    /// As it stands in results.
+    /// The fault's description in results.
     pub fn word(self) -> &'static str {
         match self {
             Self::Missing => "missing although stored",
@@ -90,32 +90,32 @@ impl Fault {
     }
 }
 
-/// What a read, or a REMOVE of what it removed, found.
+/// What a request found under its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// No such key.
     Absent,
     /// A whole value of this version.
     Version(u32),
-    /// Something else.
+    /// A value that matches no known version of the key.
     Foreign,
 }
 
-/// Faults of many answers.
+/// The faults found in a load's replies.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     /// How many of each kind.
     pub counts: BTreeMap<Fault, u64>,
-    /// Which keys, up to a limit.
+    /// The affected key numbers for each kind of fault, up to a limit.
     pub keys: BTreeMap<Fault, HashSet<u64>>,
-    /// The first, in words.
+    /// A description of the first fault of each kind.
     pub first: BTreeMap<Fault, String>,
     /// Answers that could not be judged, because too many writes had no answer.
     pub unjudged: u64,
 }
 
 impl Faults {
-    /// Notes one.
+    /// Records a fault. `text` is called only for the first of its kind.
     pub fn note(&mut self, fault: Fault, key: u64, text: impl FnOnce() -> String) {
         *self.counts.entry(fault).or_default() += 1;
         let keys = self.keys.entry(fault).or_default();
@@ -125,7 +125,7 @@ impl Faults {
         self.first.entry(fault).or_insert_with(text);
     }
 
-    /// Adds those of another thread.
+    /// Merges another thread's faults.
     pub fn add(&mut self, other: &Self) {
         for (&fault, count) in &other.counts {
             *self.counts.entry(fault).or_default() += count;
@@ -155,7 +155,7 @@ impl Faults {
     }
 }
 
-/// The keys of one thread.
+/// The possible versions of one thread's keys. A `place` is a request's slot, and an `index` identifies a key.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     states: Vec<State>,
@@ -178,7 +178,7 @@ impl Ledger {
         }
     }
 
-    /// The same, for servers that do nothing for a client that has given up.
+    /// Like [`Self::new`], but assumes that a write never takes effect after its client has given up.
     pub fn strict(count: usize) -> Self {
         Self { is_strict: true, ..Self::new(count) }
     }
@@ -196,12 +196,12 @@ impl Ledger {
         &mut self.under_way[place]
     }
 
-    /// A PUT of a key begins in this place; its version.
+    /// Records the start of a PUT of key `index` in slot `place`. Returns its version.
     pub fn begin_put(&mut self, place: usize, index: usize) -> u32 {
         self.begin_write(place, index, 0)
     }
 
-    /// A REMOVE begins; its version.
+    /// Records the start of a REMOVE of key `index` in slot `place`. Returns its version.
     pub fn begin_remove(&mut self, place: usize, index: usize) -> u32 {
         let version = self.begin_write(place, index, 1);
         self.states[index].removal = version;
@@ -228,7 +228,7 @@ impl Ledger {
         version
     }
 
-    /// The write in this place has ended: acknowledged, or refused, or never answered.
+    /// Records the end of the write in slot `place`. `is_acknowledged` is false after a refusal or a timeout.
     pub fn end_write(&mut self, place: usize, is_acknowledged: bool) {
         let UnderWay { index, floor, version, older, younger, .. } = self.under_way[place];
         match older {
@@ -250,7 +250,7 @@ impl Ledger {
         }
     }
 
-    /// A read begins in this place.
+    /// Records the start of a read of key `index` in slot `place`.
     pub fn begin_read(&mut self, place: usize, index: usize) {
         let State { newest, floor, .. } = self.states[index];
         let index = index as u32;
@@ -258,8 +258,7 @@ impl Ledger {
         *self.place(place) = read;
     }
 
-    /// Which version a value has where its format does not say: the newest possible one that `fits`, or one not long
-    /// before, or none.
+    /// Identifies a value's version by its contents: the newest possible or recently overwritten version that `fits`.
     pub fn identify(&self, place: usize, fits: impl Fn(u32) -> bool) -> Found {
         let UnderWay { index, floor, .. } = self.under_way[place];
         let newest = self.states[index as usize].newest;
@@ -268,7 +267,8 @@ impl Ledger {
         found.map_or(Found::Foreign, Found::Version)
     }
 
-    /// What is wrong with what was found by the read in this place, which has just ended. `Err` if that cannot be told.
+    /// Verifies the read that has just ended in slot `place`. Returns its fault, if any, or `Err` if too many writes
+    /// were unacknowledged to tell.
     pub fn judge_read(&self, place: usize, found: Found) -> Result<Option<Fault>, Unjudged> {
         let UnderWay { index, floor, .. } = self.under_way[place];
         let State { newest, removal, .. } = self.states[index as usize];
@@ -286,12 +286,13 @@ impl Ledger {
         if UNKNOWN_MAX < self.unknown_count { Err(Unjudged) } else { Ok(Some(fault)) }
     }
 
-    /// The same for a REMOVE in this place, before its end is noted: absent, or something that was removed.
+    /// Verifies a REMOVE's report of whether the key existed, with results as in [`Self::judge_read`]. Call it before
+    /// [`Self::end_write`].
     pub fn judge_remove(&self, place: usize, was_absent: bool) -> Result<Option<Fault>, Unjudged> {
         let UnderWay { index, version: own, floor: own_floor, before, .. } = self.under_way[place];
         let State { newest, floor, .. } = self.states[index as usize];
-        // Exactly one version was possible before it, if no other write was under way when it began, or began since,
-        // and the one before it was acknowledged alone.
+        // The key's previous state is certain only if no other write overlapped this REMOVE or the preceding write, and
+        // that write was acknowledged.
         let is_settled = own_floor == own && newest == own && floor == before;
         if !is_settled || self.unknown.contains_key(&index) {
             return Ok(None);
@@ -327,17 +328,17 @@ impl Ledger {
         self.states[index].floor
     }
 
-    /// Takes acknowledgements back: what was stored before them may be there again.
+    /// Accepts versions from `floor` on again, as if later writes of the key had not been acknowledged.
     pub fn lower_floor(&mut self, index: usize, floor: u32) {
         self.states[index].floor = floor;
     }
 
-    /// The key and version of the request in this place.
+    /// The key index and version of the request in slot `place`.
     pub fn at(&self, place: usize) -> (usize, u32) {
         (self.under_way[place].index as usize, self.under_way[place].version)
     }
 
-    /// What the read in this place found and what was possible, in words.
+    /// Describes what the read in slot `place` found and which versions were expected.
     pub fn fault_text(&self, place: usize, found: Found) -> String {
         let found = match found {
             Found::Absent => "no such key".to_owned(),
@@ -357,7 +358,7 @@ impl Ledger {
     }
 }
 
-/// Too many writes had no answer to judge by.
+/// A reply cannot be verified, because there were too many unacknowledged writes to remember.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unjudged;
 

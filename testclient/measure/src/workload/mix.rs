@@ -1,4 +1,4 @@
-//! Shares of operations, and which server is asked.
+//! The operation mix and the routing of a load.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::as_text;
 use crate::values::Random;
 
-/// What is asked of a key.
+/// An operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationKind {
     /// Write a new value.
     Put,
-    /// Read it.
+    /// Read the key.
     Get,
-    /// Remove it.
+    /// Remove the key.
     Remove,
 }
 
@@ -40,7 +40,7 @@ impl Mix {
         self.put == 0 && self.remove == 0
     }
 
-    /// One operation.
+    /// Draws an operation according to the shares.
     pub fn draw(&self, random: &mut Random) -> OperationKind {
         let drawn = random.below((self.put + self.get + self.remove) as usize) as u32;
         match drawn {
@@ -86,10 +86,10 @@ as_text!(Mix);
 pub enum Route {
     /// The first server of the list.
     First,
-    /// A random one each time.
+    /// A random server for each request.
     #[default]
     Random,
-    /// One that holds the key, by the table that servers tell (Violet only).
+    /// A replica of the key, according to the servers' routing table (Violet only).
     ZeroHop,
 }
 

@@ -1,8 +1,8 @@
-//! What loads ask for: which operations on which keys with which values, and whether the answers can be right.
+//! Workloads: the operations, keys and values of a load, and the verification of its replies.
 //!
 //! Specifications ([`Mix`], [`KeyOrder`], [`ValueBytes`], [`Route`]) are short texts, the same on the command line and
-//! in plan files. [`Keys`] is a set of numbered keys with what is known of each ([`ledger`]), and asks and judges for
-//! the load engine ([`keys`]).
+//! in plan files. [`Keys`] is a set of numbered keys with their possible versions ([`ledger`]), and generates requests
+//! and verifies replies for the load engine ([`keys`]).
 
 pub mod dataset;
 pub mod keys;

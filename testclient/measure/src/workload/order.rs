@@ -1,4 +1,4 @@
-//! Which keys are asked for.
+//! Key distributions: uniform, sequential, Zipf and hot set.
 //!
 //! Zipf numbers are drawn by rejection-inversion (Hörmann and Derflinger, "Rejection-inversion to generate variates
 //! from monotone discrete distributions", 1996): exact for any number of keys without a table of them, about one try
@@ -18,21 +18,21 @@ use crate::values::Random;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum KeyOrder {
-    /// All alike.
+    /// Every key is equally likely.
     #[default]
     Uniform,
-    /// One after the other, and again from the first.
+    /// All keys in order, wrapping around at the end.
     Sequential,
     /// The n-th most popular with a probability that falls with n to the power of theta.
     Zipf {
-        /// 0.99 is what YCSB calls zipfian.
+        /// The exponent. YCSB's "zipfian" uses 0.99.
         theta: f64,
     },
-    /// A share of the requests on a share of the keys, both in percent; inside and outside all alike.
+    /// A hot set of keys gets a fixed share of the requests. Keys are uniform within and outside the set.
     Hot {
-        /// Of the requests.
+        /// The percentage of requests that go to hot keys.
         requests_percent: f64,
-        /// Of the keys.
+        /// The percentage of keys that are hot.
         keys_percent: f64,
     },
     /// Keys that are never written, one after the other.
@@ -85,33 +85,33 @@ impl fmt::Display for KeyOrder {
 
 as_text!(KeyOrder);
 
-/// Draws indices below a number in a key order.
+/// Generates key indexes according to a [`KeyOrder`].
 #[derive(Clone, Debug)]
 pub enum Draw {
-    /// Any.
+    /// Every key is equally likely.
     Uniform(usize),
-    /// The next.
+    /// All keys in order, wrapping around at the end.
     Sequential {
-        /// How many there are.
+        /// The number of keys.
         count: usize,
-        /// Which is next.
+        /// The next index to return.
         next: usize,
     },
-    /// A Zipf number.
+    /// Zipf-distributed, with index 0 the most popular.
     Zipf(Zipf),
-    /// A hot one or another.
+    /// A fixed share of the draws goes to the first `hot` keys.
     Hot {
-        /// Of all requests, in 2^32nds.
+        /// The probability of drawing a hot key, scaled by 2^32.
         share: u64,
-        /// So many keys are hot.
+        /// The number of hot keys.
         hot: usize,
-        /// How many there are.
+        /// The number of keys.
         count: usize,
     },
 }
 
 impl Draw {
-    /// Draws among `count` keys, which is at least one; [`KeyOrder::Absent`] is the next, too.
+    /// Draws among `count` keys, which must be at least one. [`KeyOrder::Absent`] is treated as sequential.
     pub fn new(order: KeyOrder, count: usize) -> Self {
         match order {
             KeyOrder::Uniform => Self::Uniform(count),
@@ -167,7 +167,8 @@ impl Zipf {
         (-self.theta * x.ln()).exp()
     }
 
-    /// Its integral, (x^(1-theta) - 1) / (1 - theta), written so that it is right for theta near and at 1.
+    /// The integral of [`Self::h`], (x^(1-theta) - 1) / (1 - theta), written so that it is numerically stable for theta
+    /// near and at 1.
     fn h_integral(&self, x: f64) -> f64 {
         let log_x = x.ln();
         let t = (1.0 - self.theta) * log_x;
@@ -176,13 +177,13 @@ impl Zipf {
     }
 
     fn h_integral_inverse(&self, x: f64) -> f64 {
-        // Rounding can go below the value at zero.
+        // Rounding can push `t` below -1, where `ln_1p` is undefined.
         let t = (x * (1.0 - self.theta)).max(-1.0);
         let quotient = if t.abs() < 1e-8 { 1.0 - t / 2.0 } else { t.ln_1p() / t };
         (quotient * x).exp()
     }
 
-    /// A number.
+    /// Draws a rank from 1 to `count`.
     pub fn draw(&self, random: &mut Random) -> u64 {
         loop {
             let unit = (random.next() >> 11) as f64 / (1u64 << 53) as f64;

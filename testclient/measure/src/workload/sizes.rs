@@ -12,24 +12,24 @@ use violet_client::wire::VALUE_BYTES_MAX;
 use super::as_text;
 use crate::values::Sizes;
 
-/// Longest list of lengths.
+/// The size limit for a file that lists value sizes.
 const LIST_BYTES_MAX: usize = 64 << 20;
-/// Most sizes of a file that are kept.
+/// The most value sizes that are taken from a file. The rest are ignored.
 const LISTED_MAX: usize = 4 << 20;
 
-/// Lengths of values as they are asked for: `100`, `1-1000`, `lognormal:MEDIAN:SIGMA`, `file:PATH` (one length a line).
+/// A value size specification: `100`, `1-1000`, `lognormal:MEDIAN:SIGMA`, `file:PATH` (one length a line).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum ValueBytes {
-    /// All alike.
+    /// Every value has this many bytes.
     Fixed(usize),
-    /// From the first to the second, all as likely.
+    /// Uniform between these sizes, inclusive.
     Uniform(usize, usize),
-    /// The logarithm is normal with this deviation; cut off at the longest value of the protocol.
+    /// Log-normal, clamped to the protocol's largest value.
     LogNormal {
-        /// Half of the values are shorter.
+        /// The median size in bytes.
         median: f64,
-        /// Deviation of the natural logarithm.
+        /// The standard deviation of the size's natural logarithm.
         sigma: f64,
     },
     /// Drawn from the lengths in a file.
@@ -43,10 +43,10 @@ impl Default for ValueBytes {
 }
 
 impl ValueBytes {
-    /// Reads the file, if there is one.
+    /// Converts the specification to a distribution, reading its file if it names one.
     ///
     /// # Errors
-    /// One sentence that names the file and the line.
+    /// If the file is unreadable, empty or invalid. The message names the file and any invalid line.
     pub fn load(&self) -> Result<Sizes> {
         Ok(match self {
             Self::Fixed(bytes) => Sizes::Fixed(*bytes),

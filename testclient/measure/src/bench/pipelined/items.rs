@@ -69,7 +69,7 @@ pub fn batches_items(node: SocketAddr) -> io::Result<bool> {
     Ok(status != Some(Status::UnknownCommand))
 }
 
-/// Whether a node accepts a batch in pieces.
+/// Whether a node accepts a batch that is fragmented across datagrams.
 pub fn takes_pieces(node: SocketAddr) -> io::Result<bool> {
     Ok(probe(node, |batch, id, out| {
         batch.cut(usize::MAX).for_each(|piece| piece.encode(Format::Raw, id, out))

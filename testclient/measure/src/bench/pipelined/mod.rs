@@ -56,7 +56,7 @@ pub enum Protocol {
     Resp(usize),
     /// memcached's text protocol, with the clients spread over the servers. A pipeline of GETs is one multi-key `get`.
     Memcached,
-    /// The same with one command per operation, and this one for each PUT.
+    /// memcached's text protocol with one command per operation. Each PUT uses the given verb.
     MemcachedCommands(Verb),
     /// Raw requests at depth 1 for the bare relay, whose replies are checked only by length.
     Relay,
@@ -69,7 +69,7 @@ pub enum Protocol {
 pub enum Entry {
     /// The coordinator or master of its keys.
     Owner,
-    /// The same for a write, and a random replica for a read. For Violet at depth 1.
+    /// The key's coordinator for a write, and a random replica for a read. For Violet at depth 1.
     Replica,
     /// A random node, as with course clients. Only over UDP.
     Random,

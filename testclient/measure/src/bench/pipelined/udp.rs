@@ -1,7 +1,7 @@
 //! Pipelines as Violet batches. Each socket is one session, and each pipeline acknowledges the previous one.
 //!
-//! A batch that exceeds the datagram limit goes in pieces, as in the client libraries. For a node without those it is split, and
-//! a longer request travels alone.
+//! A batch that exceeds the datagram limit is fragmented into *pieces*, as in the client libraries. If the node does
+//! not support that, it is split into smaller batches, and an oversized request is sent alone.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -48,9 +48,9 @@ pub struct Udp {
     session: u64,
     /// The sequence numbers of the current pipeline.
     sequences: Range<u32>,
-    /// Its batches, each with its part of `batched`.
+    /// The current pipeline's batches: each one's ID and its range in `batched`.
     batches: Vec<(MessageId, Range<usize>)>,
-    /// The indices of its batched operations.
+    /// The indexes of the current pipeline's operations that were sent in batches.
     batched: Vec<usize>,
     singles: Vec<Single>,
     /// The datagrams of `singles`.
@@ -121,7 +121,8 @@ impl Udp {
         Self { is_batched: false, ..self }
     }
 
-    /// Not with a datagram limit, because GSO would cut the ciphertext.
+    /// Opens an encrypted session with each server. Do not combine it with a datagram limit: GSO would cut the
+    /// ciphertext.
     pub fn encrypted(self, cluster_key: &[u8; 32]) -> io::Result<Self> {
         let sessions = self
             .servers
@@ -187,7 +188,7 @@ impl Udp {
         self.batch = batch;
     }
 
-    /// Appends the batch of the operations that were batched last, and empties it.
+    /// Encodes `batch` into `out`, records its ID and operations, and clears it.
     fn seal(&mut self, batch: &mut Batch, out: &mut Vec<u8>) {
         let end = self.batched.len();
         let number = self.session << 32 | u64::from(self.sequences.start + end as u32);

@@ -1,4 +1,4 @@
-//! How requests end: with a reply, or with silence; and what becomes of replies that end none.
+//! Completes requests on a reply or a timeout, and counts replies that match no in-flight request.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -65,8 +65,8 @@ impl Engine<'_> {
         self.sessions.as_ref().map_or_else(|| self.ids.read(id), |sessions| sessions.read(id))
     }
 
-    /// Counts a datagram that answers nothing. One that comes from no server of the list may be another program's, or a
-    /// late reply to whoever had this port before, so it is [put aside](Self::judge_strays).
+    /// Counts a datagram that matches no request. One from an unlisted address may be another program's, or a late
+    /// reply to the port's previous owner, so it is [counted separately](Self::judge_strays).
     pub(super) fn count_unasked(
         &mut self,
         from: Option<SocketAddr>,
@@ -79,15 +79,16 @@ impl Engine<'_> {
         }
     }
 
-    /// Once the load is over: what came from unknown addresses is the servers' if they answer from such addresses, or
-    /// not at all.
+    /// After the load, attributes unmatched datagrams from unlisted addresses to the servers, if valid replies also
+    /// came from unlisted addresses or no request was answered.
     pub(super) fn judge_strays(&mut self) {
         if 0 < self.tally.elsewhere || self.tally.counts().answered == 0 {
             self.tally.loose.add(&self.strays);
         }
     }
 
-    /// Whether an address is on the list; most replies come from the server that was asked.
+    /// Whether `from` is a listed server. `server` is checked first, because most replies come from the request's
+    /// target.
     fn is_asked(&self, from: SocketAddr, server: usize) -> bool {
         let (servers, others) = (&self.conduct.servers, &self.conduct.others);
         let is_same =
@@ -95,14 +96,14 @@ impl Engine<'_> {
         is_same(&servers[server]) || servers.iter().chain(others).any(is_same)
     }
 
-    /// Counts a datagram that belongs to no request under way; not while the load is warmed up.
+    /// Counts a datagram that belongs to no in-flight request, except during the warm-up.
     pub(super) fn count_loose(&mut self, now: Nanos, change: impl Fn(&mut Counts)) {
         if self.counts_from <= now {
             change(&mut self.tally.loose);
         }
     }
 
-    /// A reply to a request that has ended.
+    /// Counts a reply to a completed request as a duplicate, as the result of a retry, or as late.
     fn on_surplus(&mut self, number: u64, now: Nanos) {
         let is_remembered = self.next_number - number <= FATES as u64;
         match self.fates[number as usize % FATES] {

@@ -1,5 +1,5 @@
-//! Requests that share datagrams, and the replies to them. What [`SentBatches`] put together is taken apart here, and every
-//! request is looked at as if it had travelled alone.
+//! Sends the batch datagrams that [`SentBatches`] packs and unpacks their replies. Each reply in a batch is handled as
+//! if it had arrived alone.
 
 use std::net::SocketAddr;
 
@@ -15,11 +15,11 @@ use super::super::slot::State;
 use super::Engine;
 
 impl Engine<'_> {
-    /// Sends what is to leave by a socket, in as few datagrams as may be.
+    /// Sends the requests queued for one socket, packed into batch datagrams.
     pub(super) fn flush_joined(&mut self, port: usize, ports: &mut Ports) {
         let Some(mut sent_batches) = self.sent_batches.take() else { return };
         let mut leaving = std::mem::take(&mut self.leaving[port]);
-        // What was left out of one reply may have been answered by the next since.
+        // A request that was queued because one batch reply omitted it may have been answered by a later reply.
         leaving.retain(|&(index, number)| self.is_waiting(index, number));
         sent_batches.sort(&self.slots, &mut leaving);
         let mut rest = &leaving[..];
@@ -44,7 +44,7 @@ impl Engine<'_> {
         self.sent_batches = Some(sent_batches);
     }
 
-    /// Takes a reply apart if it is one to several requests. What is missing in it goes again at once.
+    /// Handles a datagram that may be a batch reply. Requests that a partial reply omits are retried at once.
     pub(super) fn on_joined(&mut self, datagram: &[u8], from: Option<SocketAddr>, now: Nanos) {
         let format = self.conduct.format;
         let id = match format {
@@ -66,7 +66,8 @@ impl Engine<'_> {
             self.on_datagram(reply, from, now);
         }
         let missing: Vec<usize> = self.waiting(sent_batch).collect();
-        // A server that answers none of them would be asked without end. They wait for their time.
+        // If the reply answered none of the requests, immediate retries could loop forever, so they wait for their
+        // timeout.
         if missing.len() < waiting {
             for index in missing {
                 let slot = &self.slots[index];
@@ -75,12 +76,13 @@ impl Engine<'_> {
         }
     }
 
-    /// The server refuses a whole datagram, and so each request in it.
+    /// Applies the server's refusal of a whole batch to each unanswered request in it.
     fn on_refusal(&mut self, sent_batch: SentBatch, response: Response<'_>, now: Nanos) {
         for index in self.waiting(sent_batch).collect::<Vec<_>>() {
             let slot = &mut self.slots[index];
             if slot.was_retried() {
-                // The server has not looked whether it executed it before. Under a new id it would do so again.
+                // An earlier attempt may have been executed, and a restart under a new ID would execute the request
+                // again.
                 slot.restarts = self.conduct.overload_restarts_max;
             }
             self.on_reply(index, response, now);

@@ -1,4 +1,4 @@
-//! The window in which requests count: how it ends, what is left out then, and the sheets that are handed in meanwhile.
+//! The measurement window: closing it, skipping overdue requests, and reporting statistics while it is open.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,13 +7,12 @@ use super::super::sheet::{SHEET, Sheet};
 use super::super::{Nanos, Pace};
 use super::Engine;
 
-/// How long after the window of an open loop a request that fell due in it may still leave. A generator that is later
-/// than this leaves the request out: sent so late, such requests would be a load of their own that the plan does not
-/// ask for.
+/// How long after the end of an open loop's window an overdue request may still be sent. Later ones are skipped,
+/// because they would add load that the plan does not ask for.
 const GRACE: Nanos = 100_000_000;
 
 impl Engine<'_> {
-    /// Leaves a slot out; whether it counts.
+    /// Records a scheduled request as skipped. Returns false, and counts nothing, if it was due during the warm-up.
     pub(super) fn skip(&mut self, due: Nanos) -> bool {
         let is_counted = self.counts_from <= due;
         if is_counted {
@@ -24,7 +23,7 @@ impl Engine<'_> {
         is_counted
     }
 
-    /// Leaves out all that fell due and has not left, because this thread is too late for it.
+    /// Skips all unsent requests that were scheduled within the window, because this thread has fallen behind.
     fn skip_overdue(&mut self) {
         while let Pace::Open { schedule, .. } = &mut self.pace
             && schedule.due() < self.closes
@@ -35,8 +34,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Whether requests are still started. The first "no" ends the window, but that of an open loop ends when all that
-    /// fell due in it has left, or after [`GRACE`].
+    /// Closes the window if its time is up or a stop was requested, and returns whether it is still open. An open loop
+    /// gets [`GRACE`] longer to send overdue requests.
     pub(super) fn check_window(&mut self, now: Nanos) -> bool {
         if self.is_open && self.signals.stop.load(Ordering::Relaxed) {
             self.closes = self.closes.min(now);
@@ -52,7 +51,7 @@ impl Engine<'_> {
         self.is_open
     }
 
-    /// Ends the window, once.
+    /// Closes the measurement window and records its length and CPU time. Later calls do nothing.
     pub(super) fn close(&mut self, now: Nanos) {
         if !self.is_open {
             return;
@@ -62,7 +61,8 @@ impl Engine<'_> {
         self.tally.busy = self.processor.busy();
     }
 
-    /// Hands in the sheet when its time is over, and looks at the signals.
+    /// At the end of each reporting interval, submits its statistics, publishes progress and checks the stop flag. Also
+    /// starts the CPU timer when the warm-up ends.
     pub(super) fn turn_page(&mut self, now: Nanos) {
         if now < self.sheet_ends && (self.processor.is_started() || now < self.counts_from) {
             return;
