@@ -1,8 +1,8 @@
-//! The cells of the grid that the course's graders ran, by name, with what the original reached in them.
+//! The cells of the course graders' load grid, such as `R16`, and the throughput of the original 2015 server in them.
 
 use anyhow::{Result, anyhow};
 
-/// Requests per second of the original of 2015 on its own machines; R256 "ran out of buffers".
+/// Requests per second of the original 2015 server on its own machines; R256 "ran out of buffers".
 const ORIGINAL_2015: [(&str, u32); 8] = [
     ("S1", 1190),
     ("S16", 3020),
@@ -25,7 +25,7 @@ pub enum Asked {
     First,
     /// A random server for each request.
     Random,
-    /// A member that holds the key: the one that coordinates its writes, and any for reads.
+    /// A replica of the key: its coordinator for writes, and any replica for reads.
     Holder,
 }
 
@@ -42,7 +42,7 @@ impl Cell {
     /// Reads a name such as `S16`, `R256` or `Z64`.
     ///
     /// # Errors
-    /// One sentence.
+    /// If the letter or the number of clients is invalid.
     pub fn parse(name: &str) -> Result<Self> {
         let wrong = || {
             anyhow!(
@@ -71,7 +71,7 @@ impl Cell {
         format!("{letter}{}", self.clients)
     }
 
-    /// What the original reached in 2015, in requests per second.
+    /// The original 2015 server's requests per second in this cell, if known.
     pub fn original(&self) -> Option<u32> {
         let name = self.name();
         ORIGINAL_2015.iter().find(|(cell, _)| *cell == name).map(|&(_, rate)| rate)

@@ -1,6 +1,6 @@
-//! Text of users and of other hosts, in pages and in Markdown: it stays text, whatever it holds.
+//! Escapes untrusted text for HTML and Markdown.
 
-/// For an element or an attribute of HTML.
+/// Escapes text for an HTML element or attribute.
 pub fn html(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -18,7 +18,7 @@ pub fn html(text: &str) -> String {
     escaped
 }
 
-/// For a line or a cell of Markdown.
+/// Escapes text for a Markdown line or table cell.
 pub fn markdown(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {

@@ -1,7 +1,7 @@
-//! What was odd about a load beside its figures: surplus replies, codes that say no, and silence with the servers that
-//! it comes from. The load command, plans and reports say the same of it, from what stands in the result.
+//! Describes a load's anomalies: extra replies, error codes, and timeouts with the servers that caused them. The text
+//! depends only on the result, so the load command, plans and reports all agree.
 //!
-//! Deliberately not here: what is wrong with values, which is known where they are judged.
+//! Deliberately not here: wrong values, which the workload reports.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use violet_client::{Format, Status};
 use crate::result::{Counts, Oddities, Phase};
 use crate::words;
 
-/// So many unanswered requests are worth looking for the servers that are to blame.
+/// The fewest timeouts for which the responsible servers are named.
 const LOST_NOTABLE: u64 = 10;
-/// Share of them that those servers must account for.
+/// The fraction of all timeouts that the named servers must account for.
 const BLAME_SHARE: f64 = 0.8;
 
-/// A sentence for each thing that a reader of these phases, repeats of one load, should notice.
+/// One sentence for each notable observation in `phases`, which are repetitions of one load.
 pub fn of(phases: &[&Phase]) -> Vec<String> {
     let (mut counts, mut odd, mut skipped_late) = (Counts::default(), Oddities::default(), 0);
     let (mut batch, mut datagrams_sent) = (1, 0);
@@ -71,7 +71,7 @@ pub fn of(phases: &[&Phase]) -> Vec<String> {
     lines
 }
 
-/// What is said of several, of one.
+/// Turns a plural phrase such as "slots were skipped" into the singular.
 fn singular(what: &str) -> String {
     let (first, rest) = match what.strip_prefix("surplus ") {
         Some(rest) => ("surplus ", rest),
@@ -86,7 +86,7 @@ fn singular(what: &str) -> String {
     format!("{first}{noun} {verb} {rest}")
 }
 
-/// Answers that say no, by what they say.
+/// One line for each error status in the replies, with its count.
 fn refusals(phases: &[&Phase], wait_ms: i32) -> Vec<String> {
     let mut statuses: BTreeMap<Status, u64> = BTreeMap::new();
     for phase in phases {
@@ -106,8 +106,8 @@ fn refusals(phases: &[&Phase], wait_ms: i32) -> Vec<String> {
     statuses.into_iter().filter_map(line).collect()
 }
 
-/// Names the servers that most of the silence comes from, if they are only a part of all. A server that fails shows in
-/// the figures of all, and the reader has to know its name.
+/// Names the servers that account for most timeouts, if they are at most half of all servers. The totals alone would
+/// not show which server failed.
 fn blame(phases: &[&Phase]) -> Option<String> {
     let mut servers: BTreeMap<&str, Counts> = BTreeMap::new();
     for share in phases.iter().flat_map(|phase| &phase.by_server) {

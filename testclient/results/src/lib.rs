@@ -1,7 +1,7 @@
-//! What came of measuring: results as their files hold them, and the figures that are read from them.
+//! The format of result files, and the statistics and reports computed from them.
 //!
-//! Both tools stand on it: the test client writes results, and the testbed brings them home from many hosts. Deliberately
-//! not here: making load, and talking to servers.
+//! Two tools use this crate: the test client writes results, and the testbed collects them from many hosts.
+//! Deliberately not here: generating load, and talking to servers.
 
 #[macro_use]
 mod terminal;

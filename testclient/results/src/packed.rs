@@ -1,4 +1,5 @@
-//! A histogram as a result keeps it: a whole one takes 200 KB, however few latencies are in it, and a result has many.
+//! Compressed latency histograms. An uncompressed one takes 200 KB, however few samples it has, and a result holds
+//! many.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,19 +13,19 @@ use crate::result::Latency;
 pub struct Packed(Box<[u8]>);
 
 impl Packed {
-    /// The same latencies, to calculate with.
+    /// Decompresses the histogram.
     pub fn open(&self) -> Latency {
         Latency::of_bytes(&self.0).expect("the bytes were looked at when they were read")
     }
 
-    /// Adds all of another.
+    /// Merges another histogram into this one.
     pub fn add(&mut self, other: &Self) {
         let mut sum = self.open();
         sum.add(&other.open());
         *self = Self::from(&sum);
     }
 
-    /// As it stands in `.hlog` files.
+    /// The base64 encoding, as used in `.hlog` files.
     pub fn text(&self) -> String {
         STANDARD.encode(&self.0)
     }
@@ -32,7 +33,7 @@ impl Packed {
     /// Reads what [`Self::text`] wrote.
     ///
     /// # Errors
-    /// What is wrong with the text.
+    /// If the text is not a valid histogram in base64.
     pub fn parse(text: &str) -> Result<Self, String> {
         let bytes = STANDARD.decode(text).map_err(|error| format!("invalid base64: {error}"))?;
         Latency::of_bytes(&bytes)?;

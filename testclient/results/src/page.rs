@@ -1,4 +1,4 @@
-//! The frame of every page: its head, its content policy, and the style that all pages have in common.
+//! The skeleton of every HTML page: its head, its Content Security Policy and the shared style sheet.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,26 +8,26 @@ use crate::escape;
 
 const STYLE: &str = include_str!("page.css");
 
-/// A kind of page.
+/// The parts of an HTML page other than its body.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Page<'a> {
-    /// What it is called.
+    /// The text of the `title` element.
     pub title: &'a str,
-    /// Style of its own, beside the common one.
+    /// CSS that is appended to the shared style sheet.
     pub style: &'a str,
-    /// Script of its own; most have none.
+    /// Inline JavaScript; empty for most pages.
     pub script: &'a str,
-    /// Whether it shows pictures that lie beside it. Else it loads nothing at all.
+    /// Whether the page may load local or same-origin images. Otherwise it loads nothing.
     pub has_pictures: bool,
 }
 
 impl Page<'_> {
-    /// The whole document.
+    /// Renders the complete document around `body`.
     pub fn with(&self, body: &str) -> String {
         let Self { title, script, .. } = self;
         let style = format!("{STYLE}{}", self.style);
         let pictures = if self.has_pictures { "img-src 'self' file:; " } else { "" };
-        // No other address is allowed, and of scripts and styles only these two.
+        // The policy blocks all other resources, and allows only this inline style and script, by their hashes.
         let policy = format!(
             "default-src 'none'; {pictures}style-src {}; script-src {}; base-uri 'none'; form-action 'none'",
             digest(&style),
@@ -45,7 +45,7 @@ impl Page<'_> {
     }
 }
 
-/// How a content policy names a text.
+/// The Content Security Policy hash source for an inline script or style.
 fn digest(text: &str) -> String {
     format!("'sha256-{}'", STANDARD.encode(Sha256::digest(text.as_bytes())))
 }

@@ -1,42 +1,43 @@
 //! Whether servers kept up with the rate that was asked of them.
 //!
-//! Only what was answered well while requests fell due counts: a server that works off its queue afterwards has not
-//! kept up. A server that has kept up still has requests under way at the end of the window, for which there was no
-//! time yet. The best second tells how many these may be, since in a queue that grows all others are worse.
+//! Only correct replies within the measurement window count: a server that drains its backlog afterwards has not kept
+//! up. Even one that keeps up has requests in flight when the window ends. The allowance for them derives from the
+//! second with the lowest latency, because a growing queue inflates all the others.
 
 use crate::result::{Arrivals, Loop, Phase};
 
-/// A rate counts as reached from this share of it on.
+/// The fraction of the target rate that counts as reaching it.
 const REACHED_SHARE: f64 = 0.99;
-/// A random count may lie so many times its root beside what is expected of it.
+/// The tolerance for a Poisson count, in standard deviations (square roots of its mean).
 const SIGMAS: f64 = 4.0;
-/// Share of the requests that may be under way at the end; with more, the window is too short to tell.
+/// The largest fraction of requests excused as in flight at the window's end. With more, the window is too short to
+/// tell.
 const UNDER_WAY_SHARE_MAX: f64 = 0.25;
 
-/// A generator whose requests are later than this on average does not keep up, in milliseconds.
+/// A median send delay above this means that the generator did not keep up.
 const LATENESS_MS_MAX: f64 = 10.0;
-/// If 1 of 100 requests is later than this, the generator stood still, and then asked for everything at once.
+/// A p99 send delay above this means that the generator stalled and then sent a burst.
 const STALL_MS_MAX: f64 = 50.0;
-/// Share of the slots that a generator may leave out because it is late itself.
+/// The fraction of scheduled requests that a generator may skip because it fell behind.
 const SKIPPED_LATE_SHARE_MAX: f64 = 0.01;
 
 impl Phase {
-    /// Answers a second while requests fell due.
+    /// Replies per second within the measurement window.
     pub fn answered_per_second(&self) -> f64 {
         self.per_second(self.in_window.map_or(self.counts.answered, |inside| inside.answered))
     }
 
-    /// Good answers a second while requests fell due.
+    /// Correct replies per second within the measurement window (goodput).
     pub fn good_per_second(&self) -> f64 {
         self.per_second(self.in_window.map_or(self.counts.good, |inside| inside.good))
     }
 
-    /// So many in the window, a second.
+    /// Divides `count` by the length of the measurement window.
     pub fn per_second(&self, count: u64) -> f64 {
         count as f64 / self.window_seconds.max(f64::MIN_POSITIVE)
     }
 
-    /// Whether an open loop was offered and answered well at its rate; a closed loop has none to miss.
+    /// Whether an open loop's target rate was both offered and answered correctly. Always true for a closed loop.
     pub fn is_rate_reached(&self) -> bool {
         let Loop::Open { rate, arrivals } = self.timing else { return true };
         let due = rate * self.window_seconds;
@@ -59,10 +60,10 @@ impl Phase {
             || SKIPPED_LATE_SHARE_MAX < skipped
     }
 
-    /// How many requests may be under way at the end of the window without a queue that grows.
+    /// How many requests may be in flight at the end of the window if no queue is building up.
     fn under_way(&self, rate: f64) -> f64 {
         let seconds = self.seconds.iter().filter(|second| 0 < second.answered);
-        // Between the middle and the tail: some servers may be much farther away than others.
+        // The median alone would be too low, because some servers may have a much higher RTT than others.
         let usual_ms = seconds.map(|second| (second.p50_ms + second.p99_ms) / 2.0).reduce(f64::min);
         let expected = rate * usual_ms.unwrap_or(0.0) / 1e3;
         (expected + SIGMAS * expected.sqrt()).min(UNDER_WAY_SHARE_MAX * self.counts.offered as f64)

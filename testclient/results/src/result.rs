@@ -1,11 +1,10 @@
-//! The result of a run: everything that was seen, as it stands in the JSON file and as reports read it.
+//! The result of a run, as stored in its JSON file and read by reports.
 //!
-//! A run has phases: one load at one setting for one stretch of time each, in the order in which they were
-//! made. A phase counts requests from their *intended* time on: every slot of the schedule is either sent
-//! or skipped, every request that was sent is answered, late, or given up, so the counts add up
-//! ([`Counts::is_balanced`]). Latencies are kept as whole histograms, so that any percentile can be
-//! read later, results of several hosts can be merged, and two runs can be compared. Times are
-//! seconds since the start of the run unless the name says otherwise.
+//! A run is a sequence of phases, each one load with fixed settings. Every scheduled request is either sent or skipped,
+//! and every sent request is answered or times out, so the counts add up ([`Counts::is_balanced`]). *Corrected* latency
+//! is measured from the scheduled send time. Latencies are kept as whole histograms, so that any percentile can be read
+//! later, results of several hosts can be merged, and two runs can be compared. Times are seconds since the start of
+//! the run unless the name says otherwise.
 //!
 //! Deliberately not here: judgement (thresholds, comparisons) and drawing.
 
@@ -18,12 +17,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::packed::Packed;
 
-/// Shortest latency that a histogram tells apart, in nanoseconds.
+/// The lowest discernible latency of a histogram.
 const LATENCY_NS_MIN: u64 = 1_000;
-/// Longest, in nanoseconds.
+/// The highest trackable latency of a histogram.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
 
-/// Of the layout of the file. A reader refuses files of another layout.
+/// The version of the result file format. Readers reject any other version.
 pub const LAYOUT: u32 = 1;
 
 /// The one check that may stay undecided: the search of `load` need not overwhelm the servers.
@@ -32,17 +31,17 @@ pub const OVERWHELMED_POINT: &str = "overwhelmed point";
 /// A whole run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunResult {
-    /// [`LAYOUT`].
+    /// The file format version, [`LAYOUT`].
     pub layout: u32,
-    /// How it came about: the plan's name, or `load`.
+    /// The plan's name, or `load`.
     pub name: String,
-    /// Of this program.
+    /// The version of the test client that made the run.
     pub version: String,
     /// The command line without the program's name.
     pub arguments: Vec<String>,
     /// Start of the run, from 1970, in seconds.
     pub started_unix_seconds: u64,
-    /// Repeats the run: values and draws, not the timing, nor the names of keys.
+    /// The random seed. It reproduces values and random choices, but not timing or key names.
     pub seed: u64,
     /// All settings, as text, by name.
     pub settings: BTreeMap<String, String>,
@@ -52,28 +51,28 @@ pub struct RunResult {
     pub machines: Vec<Machine>,
     /// The loads in order.
     pub phases: Vec<Phase>,
-    /// What was done to the servers, in order of time.
+    /// Actions on the servers, such as injected faults, in chronological order.
     pub events: Vec<Event>,
     /// Statements that were checked: conformance stages, thresholds, balance of keys after faults.
     pub checks: Vec<Check>,
-    /// Why the run ended before its end, if it did. Such a result is never compared or called passed.
+    /// Why the run ended early, if it did. Such a result is never compared or called passed.
     pub incomplete: Option<String>,
 }
 
-/// A machine that made load.
+/// A machine that generated load.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Machine {
-    /// Its name.
+    /// The host name.
     pub host: String,
-    /// Kind of processor.
+    /// The CPU model.
     pub processor: String,
-    /// How many of them this process may use.
+    /// The number of CPUs that the generator may use.
     pub processors: usize,
     /// Operating system and its version.
     pub system: String,
     /// One-minute load average before the run.
     pub load_average_before: Option<f64>,
-    /// The same after it.
+    /// One-minute load average after the run.
     pub load_average_after: Option<f64>,
     /// Share of processor time that the hypervisor gave to others during the run, 0 to 1.
     pub steal_share: Option<f64>,
@@ -83,40 +82,40 @@ pub struct Machine {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "loop")]
 pub enum Loop {
-    /// At times of a schedule, whatever the replies do.
+    /// Requests are sent on a schedule, without waiting for replies.
     Open {
-        /// Requests a second that the schedule holds.
+        /// The target rate in requests per second.
         rate: f64,
-        /// How the times lie.
+        /// The arrival process of an open loop.
         arrivals: Arrivals,
     },
-    /// Each client asks when it is answered. Tails are not comparable with those of an open loop.
+    /// Each client waits for a reply before its next request. Tail latencies are not comparable with an open loop's.
     Closed {
         /// Logical clients.
         clients: usize,
     },
 }
 
-/// How the times of an open loop lie.
+/// The arrival process of an open loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Arrivals {
-    /// At equal distances.
+    /// Evenly spaced requests.
     Constant,
-    /// Independent of one another: exponential distances.
+    /// Independent arrivals, with exponentially distributed intervals.
     Poisson,
 }
 
-/// One load at one setting.
+/// The measurements of one load with fixed settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Phase {
-    /// What it is called: a grid cell (`R16`), a rate of a scan, a stage of a plan.
+    /// The phase's name: a grid cell (`R16`), a rate of a scan, a stage of a plan.
     pub name: String,
-    /// What repeats of one setting have in common; phases of one group are repeats of each other.
+    /// The label shared by related phases. Those that also agree in timing, server count and format are repetitions.
     pub group: String,
     /// Start, in seconds of the run.
     pub at_seconds: f64,
-    /// Seconds in which requests fell due; warm-up not counted.
+    /// The length of the measurement window, which excludes the warm-up.
     pub window_seconds: f64,
     /// `raw` or `protobuf`.
     pub format: String,
@@ -125,39 +124,39 @@ pub struct Phase {
     pub timing: Loop,
     /// Number of servers that took part when the phase began; the x axis of a scaling study.
     pub servers: usize,
-    /// Most requests that shared a datagram; 1 = each had its own.
+    /// The most requests per datagram; 1 means no batching.
     #[serde(default = "one")]
     pub batch: usize,
-    /// Datagrams in which requests left, while [`Counts::datagrams`] counts every request in them; files of older versions
-    /// do not tell.
+    /// The datagrams actually sent, whereas [`Counts::datagrams`] counts each request of a batch. `None` in older
+    /// files.
     #[serde(default)]
     pub datagrams_sent: Option<u64>,
-    /// Of the whole phase.
+    /// Request counts for the whole phase.
     pub counts: Counts,
-    /// Of those, what came while requests still fell due; files of older versions do not tell.
+    /// The replies that arrived within the measurement window. `None` in older files.
     #[serde(default)]
     pub in_window: Option<InWindow>,
     /// By operation: `put`, `get`, `remove`.
     pub operations: BTreeMap<String, Operation>,
-    /// Second by second, from the start of the phase.
+    /// Per-second statistics, with each outcome in the second in which it occurred.
     pub seconds: Vec<Second>,
-    /// The same, but with each outcome in the second in which its request fell due. Files of older versions have none.
+    /// Per-second statistics, with each outcome in the second in which its request was scheduled. Empty in older files.
     #[serde(default)]
     pub seconds_by_start: Vec<Second>,
-    /// By server, in the order of [`RunResult::servers`]: by the one that was asked.
+    /// Statistics by the server to which requests were sent, in the order of [`RunResult::servers`].
     pub by_server: Vec<ServerShare>,
-    /// Whether it ended with its keys, so that its length is a result and no setting.
+    /// Whether the phase ran until all keys were done, so that its duration is a measurement rather than a setting.
     #[serde(default)]
     pub ends_with_keys: bool,
-    /// How far it came, if it was ended before its end: `after 3.0 of 10 s`.
+    /// How far the phase got if it was stopped early, such as `after 3.0 of 10 s`.
     #[serde(default)]
     pub cut_short: Option<String>,
-    /// What else was odd.
+    /// Anomalies of replies and sockets that [`Counts`] does not cover.
     #[serde(default)]
     pub odd: Oddities,
-    /// How well this program did its part.
+    /// The load generator's own CPU use and send delay.
     pub generator: Generator,
-    /// What the servers' processes used, where they run on this machine or can be asked; else `None`.
+    /// The servers' resource usage; `None` unless they run on this machine or can be queried.
     pub cost: Option<Cost>,
 }
 
@@ -165,27 +164,27 @@ fn one() -> usize {
     1
 }
 
-/// Counts of requests. Every slot is sent or skipped; every one that was sent ends in one of the ways.
+/// Request counts by outcome. [`Self::is_balanced`] states how they add up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Requests that the schedule held; in a closed loop, those begun.
+    /// Requests scheduled in an open loop, or started in a closed loop.
     pub offered: u64,
-    /// Those that left.
+    /// Requests sent at least once.
     pub sent: u64,
-    /// Those that did not, because too many were under way already, or because the generator itself was too late.
+    /// Requests not sent, because too many were in flight or the generator fell behind.
     pub skipped: u64,
-    /// Answered in time, whatever the answer says.
+    /// Requests answered in time, with any status.
     pub answered: u64,
-    /// Of those, answered as they should be: success, or "no such key" where that is right.
+    /// Correct replies: success, or "no such key" where that is expected.
     pub good: u64,
-    /// Of those, refused: overload, out of space and other codes.
+    /// Replies with an error status, such as overload or out of space.
     pub refused: u64,
-    /// Of those, with a value that cannot be right, or missing although stored.
+    /// Incorrect replies, such as an impossible value or a miss of a stored key.
     pub wrong: u64,
-    /// Of the wrong ones, "no such key" for a stored key. Files of older versions do not tell.
+    /// The `wrong` replies that said "no such key" for a stored key. Zero in older files.
     #[serde(default)]
     pub misses: u64,
-    /// Never answered, all retries included.
+    /// Requests that timed out on all attempts.
     pub timed_out: u64,
     /// Answers that came after their request was given up.
     pub late: u64,
@@ -193,15 +192,15 @@ pub struct Counts {
     pub duplicates: u64,
     /// Replies with an id that was never used.
     pub foreign: u64,
-    /// Datagrams that are no reply of the format.
+    /// Datagrams that could not be decoded as a reply in the wire format.
     pub undecodable: u64,
-    /// Request datagrams, retries included; those that share one count each.
+    /// Attempts sent, including retries. Each request in a batch datagram counts separately.
     pub datagrams: u64,
     /// Bytes of values written and read.
     pub value_bytes: u64,
 }
 
-/// What replies and sockets did that the counts of requests do not tell.
+/// Anomalies of replies and sockets that [`Counts`] does not cover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Oddities {
@@ -211,40 +210,40 @@ pub struct Oddities {
     pub without_code: u64,
     /// Answers with the right value, whose version was missing or wrong.
     pub without_version: u64,
-    /// Second answers to requests that were sent again, as is usual.
+    /// Extra replies to retried requests, which are normal.
     pub surplus: u64,
     /// Replies from an address that is not on the list. The protocol allows them: any replica may answer.
     pub elsewhere: u64,
-    /// The first such address.
+    /// The first unlisted address from which a reply came.
     pub stranger: Option<String>,
-    /// Datagrams that the own kernel refused to take.
+    /// Datagrams that the local kernel refused to send.
     pub send_failures: u64,
 }
 
-/// Answers that came while requests still fell due.
+/// Replies that arrived before the measurement window closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InWindow {
-    /// Whatever they say.
+    /// Replies with any status.
     pub answered: u64,
-    /// Good ones.
+    /// Correct replies.
     pub good: u64,
 }
 
-/// What is known of one operation.
+/// The statistics of one operation type in a phase.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Operation {
-    /// How many and how they ended.
+    /// Request counts by outcome.
     pub counts: Counts,
-    /// Answers by code of the wire.
+    /// Reply counts by wire status code.
     pub codes: BTreeMap<u32, u64>,
-    /// From the intended time to the answer.
+    /// Latency from the scheduled send time, which corrects for coordinated omission.
     pub corrected: Packed,
-    /// From the first datagram to the answer, as a generator without a schedule would see it.
+    /// Latency from the first attempt, without the correction for coordinated omission.
     pub raw: Packed,
-    /// From the latest datagram before the answer, so that waiting for retries is not in it.
+    /// Latency from the last attempt before the reply, which excludes retry timeouts.
     pub last_try: Packed,
-    /// Of requests that were never answered: from the intended time to when they were given up. None of the others
-    /// holds them.
+    /// For unanswered requests, the time from the scheduled send time to the final timeout. The other histograms omit
+    /// them.
     #[serde(default)]
     pub unanswered: Packed,
 }
@@ -256,87 +255,86 @@ pub struct Latency(pub Histogram<u64>);
 /// One second of a phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Second {
-    /// From the start of the phase.
+    /// The second's index, counted from the start of the phase.
     pub at: u64,
-    /// Requests that fell due in it.
+    /// Requests scheduled in this second.
     pub offered: u64,
-    /// Answers that came in it.
+    /// Replies attributed to this second.
     pub answered: u64,
-    /// Good ones among them.
+    /// Correct replies attributed to this second.
     pub good: u64,
-    /// Given up in it.
+    /// Timed-out requests attributed to this second.
     pub timed_out: u64,
-    /// Wrong answers in it.
+    /// Incorrect replies attributed to this second.
     pub wrong: u64,
-    /// Corrected latency of the answers that came in it, and how long requests that were given up in it were waited
-    /// for, in milliseconds: median.
+    /// The median time from a request's scheduled start to its reply or final timeout.
     pub p50_ms: f64,
-    /// 99 of 100.
+    /// The p99 time from a request's scheduled start to its reply or final timeout.
     pub p99_ms: f64,
-    /// The longest.
+    /// The longest time from a request's scheduled start to its reply or final timeout.
     pub max_ms: f64,
 }
 
-/// What one server was asked.
+/// The statistics of the requests sent to one server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServerShare {
     /// Its address.
     pub server: String,
-    /// Requests that asked it first, and how they ended.
+    /// The outcomes of the requests sent to this server.
     pub counts: Counts,
-    /// Of those: corrected, and how long unanswered ones were waited for.
+    /// The time from each request's scheduled start to its reply or final timeout.
     pub latency: Packed,
 }
 
 /// How well the generator kept to its schedule.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Generator {
-    /// Processor seconds of this process for each second of the phase.
+    /// The mean number of CPUs that the generator's process used.
     pub processor_share: Option<f64>,
-    /// Threads that made load.
+    /// The number of generator threads.
     pub threads: usize,
-    /// How late requests left, in milliseconds after their time: median.
+    /// The median delay between a request's scheduled and actual send time.
     pub lateness_p50_ms: f64,
-    /// 99 of 100.
+    /// The p99 send delay.
     pub lateness_p99_ms: f64,
-    /// The latest.
+    /// The longest send delay.
     pub lateness_max_ms: f64,
-    /// Slots that it left out because it was itself too late for them.
+    /// Scheduled requests that were skipped because the generator fell behind.
     #[serde(default)]
     pub skipped_late: u64,
     /// Smallest receive buffer that the kernel granted, in bytes.
     pub receive_buffer_bytes: usize,
-    /// Why the figures are the generator's rather than the servers', if they are.
+    /// Why the generator rather than the servers was the bottleneck, if it was.
     pub limited: Option<String>,
 }
 
 /// Resources of all servers' processes over a phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cost {
-    /// Processor seconds.
+    /// CPU time in seconds.
     pub processor_seconds: f64,
     /// Resident bytes at the end.
     pub resident_bytes: u64,
-    /// Datagrams that the servers sent, if they tell.
+    /// Datagrams that the servers sent, if they report it.
     pub datagrams_sent: Option<u64>,
-    /// Bytes in them.
+    /// Bytes that the servers sent, if they report it.
     pub bytes_sent: Option<u64>,
-    /// Frames between servers that were sent again, if they tell; see `retransmissions` among Violet's counts.
+    /// Frames retransmitted between servers, if they report it; see Violet's `retransmissions` counter.
     pub retransmissions: Option<u64>,
 }
 
-/// Something that was done to the servers.
+/// An action on the servers during a run, such as an injected fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// In seconds of the run.
+    /// The start, in seconds since the start of the run.
     pub at_seconds: f64,
-    /// How long it lasted; zero for a moment.
+    /// The duration; zero for an instantaneous event.
     pub for_seconds: f64,
     /// `kill`, `shutdown`, `suspend`, `resume`, `start`, `slow`, …
     pub kind: String,
-    /// To which servers.
+    /// The affected servers.
     pub servers: Vec<String>,
-    /// What came of it, as a sentence.
+    /// A sentence that describes the event's effect.
     pub outcome: String,
 }
 
@@ -345,9 +343,9 @@ pub struct Event {
 pub struct Check {
     /// What was checked, for example `p99 < 20 ms in R16`.
     pub name: String,
-    /// Whether it holds; `None` if that could not be found out.
+    /// Whether the check passed; `None` if it could not be decided.
     pub passed: Option<bool>,
-    /// What was seen.
+    /// The observed value or behaviour, as text.
     pub seen: String,
 }
 
@@ -360,23 +358,23 @@ impl RunResult {
 }
 
 impl Latency {
-    /// No latencies yet.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self(Histogram::new_with_bounds(LATENCY_NS_MIN, LATENCY_NS_MAX, 3).expect("the bounds are in order"))
     }
 
-    /// Notes one; what is beyond the scale stands at its end.
+    /// Records a latency, clamped to the histogram's range.
     #[inline]
     pub fn record(&mut self, latency: Duration) {
         self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Adds all of another.
+    /// Merges another histogram into this one.
     pub fn add(&mut self, other: &Self) {
         self.0.add(&other.0).expect("all have the same bounds");
     }
 
-    /// A percentile in milliseconds; zero of nothing.
+    /// A percentile in milliseconds; zero if there are no samples.
     pub fn ms(&self, percentile: f64) -> f64 {
         self.0.value_at_percentile(percentile) as f64 / 1e6
     }
@@ -384,12 +382,12 @@ impl Latency {
     /// Reads HdrHistogram's V2 layout.
     ///
     /// # Errors
-    /// What is wrong with the bytes.
+    /// If the bytes are not a histogram, or it has a value beyond this type's range.
     pub fn of_bytes(mut bytes: &[u8]) -> Result<Self, String> {
         let read: Histogram<u64> = Deserializer::new()
             .deserialize(&mut bytes)
             .map_err(|error| format!("invalid histogram: {error:?}"))?;
-        // Files of other programs may have other bounds; all of ours must add up.
+        // Other programs may use other bounds. Converting to ours ensures that any two histograms can be merged.
         let mut latency = Self::new();
         if (read.low(), read.high(), read.sigfig()) == (latency.0.low(), latency.0.high(), latency.0.sigfig())
         {
@@ -407,14 +405,14 @@ impl Default for Latency {
 }
 
 impl Phase {
-    /// That it was cut short, if it was, as a clause.
+    /// A clause that says how far the phase got, if it was stopped early.
     pub fn cut_text(&self) -> Option<String> {
         self.cut_short.as_ref().map(|how| format!("{} was cut short {how}", self.name))
     }
 }
 
 impl Oddities {
-    /// Adds all of another.
+    /// Merges the counts of `other` into these.
     pub fn add(&mut self, other: &Self) {
         self.overload_wait_ms_max = self.overload_wait_ms_max.max(other.overload_wait_ms_max);
         self.without_code += other.without_code;
@@ -427,7 +425,7 @@ impl Oddities {
 }
 
 impl Counts {
-    /// Adds all of another.
+    /// Merges the counts of `other` into these.
     pub fn add(&mut self, other: &Self) {
         let Self {
             offered,
@@ -463,13 +461,13 @@ impl Counts {
         self.value_bytes += value_bytes;
     }
 
-    /// The share of requests sent that did not end well.
+    /// The fraction of sent requests that were refused, answered incorrectly or timed out.
     pub fn failure_share(&self) -> f64 {
         (self.refused + self.wrong + self.timed_out) as f64 / self.sent.max(1) as f64
     }
 
-    /// Whether nothing got lost in counting: slots are sent or skipped, requests answered or given up,
-    /// answers good, refused or wrong.
+    /// Whether the counts add up: offered requests are sent or skipped, sent ones are answered or time out, and replies
+    /// are good, refused or wrong.
     pub fn is_balanced(&self) -> bool {
         self.offered == self.sent + self.skipped
             && self.sent == self.answered + self.timed_out

@@ -1,4 +1,4 @@
-//! Results in files.
+//! Reads and writes result files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use violet_cli_support::text;
 
 use crate::result::{LAYOUT, RunResult};
 
-/// Longest file that is read. It takes up to three times as much memory.
+/// The size limit for a result file. Parsing takes up to three times the file's size in memory.
 const BYTES_MAX: usize = 1 << 30;
 
-/// What a file says of itself before its layout is known.
+/// Only the format version of a result file, which is checked before the rest is parsed.
 #[derive(Deserialize)]
 struct Head {
     layout: Option<u32>,
@@ -21,7 +21,7 @@ struct Head {
 /// Reads one result.
 ///
 /// # Errors
-/// One sentence that names the file and what would be right.
+/// If the file is unreadable, invalid or of another format version. The message names the file.
 pub fn read(path: &Path) -> Result<RunResult, String> {
     let text = text::read(path, BYTES_MAX).map_err(|why| format!("cannot read {why}"))?;
     let of_json = |error: serde_json::Error| format!("{}: {error}", path.display());
@@ -55,15 +55,14 @@ pub fn read(path: &Path) -> Result<RunResult, String> {
     }
 }
 
-/// Sees whether files can be written, before a long run whose result they are to hold. Those that are there are left as
-/// they are.
+/// Checks that output files are writable before a long run. Existing files are not changed.
 ///
 /// # Errors
-/// One sentence that names the file.
+/// If a file cannot be written.
 pub fn check_writable<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<()> {
     for path in paths {
         let is_new = !path.exists();
-        // To open a pipe would tell its reader of an end.
+        // Opening and closing a named pipe would send EOF to its reader.
         if !is_new && !path.is_file() && !path.is_dir() {
             continue;
         }
@@ -79,7 +78,7 @@ pub fn check_writable<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Resul
 /// Writes a result file.
 ///
 /// # Errors
-/// One sentence that names the file.
+/// If a file cannot be written.
 pub fn write_json(path: &Path, record: &impl Serialize) -> Result<()> {
     let text = serde_json::to_string_pretty(record).context("cannot encode results")?;
     fs::write(path, text + "\n").with_context(|| format!("cannot write {}", path.display()))

@@ -1,15 +1,14 @@
-//! How long requests took, those without an answer included.
+//! Latency distributions that include timed-out requests.
 //!
-//! A request that was given up took at least as long as it was waited for. Left out, it would make a tail look short
-//! just where it is longest. So it stands among the latencies with that time. A percentile that falls among such times
-//! is known to be at least so long, and no more: its text begins with "≥".
+//! Omitting timeouts would make the tail look short exactly where it is longest, so each is recorded with the time that
+//! the client waited. A percentile that falls among them is only a lower bound, and is printed with "≥".
 
 use crate::result::Latency;
 
-/// What can be read in a line about latencies.
+/// The percentiles that are checked for the generator's send delay, with their labels.
 const NAMED: [(f64, &str); 5] =
     [(50.0, "p50"), (95.0, "p95"), (99.0, "p99"), (99.9, "p99.9"), (100.0, "max")];
-/// A generator that is late by less does no harm, in milliseconds.
+/// A gap between corrected and raw latency up to this is never blamed on the generator.
 const LATENESS_MS_MAX: f64 = 1.0;
 
 /// Latencies of requests, whether they were answered or not.
@@ -21,7 +20,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Adds latencies of answers, and how long other requests were waited for in vain.
+    /// Adds reply latencies and the waiting times of timed-out requests.
     pub fn add(&mut self, answered: &Latency, unanswered: &Latency) {
         self.all.add(answered);
         self.all.add(unanswered);
@@ -29,13 +28,13 @@ impl Spread {
         self.given_up_from = self.given_up_from.into_iter().chain(shortest).min();
     }
 
-    /// Adds all of another.
+    /// Merges another distribution into this one.
     pub fn merge(&mut self, other: &Self) {
         self.all.add(&other.all);
         self.given_up_from = self.given_up_from.into_iter().chain(other.given_up_from).min();
     }
 
-    /// The histogram.
+    /// The combined histogram of replies and timeouts.
     pub fn all(&self) -> &Latency {
         &self.all
     }
@@ -45,17 +44,17 @@ impl Spread {
         self.all.0.is_empty()
     }
 
-    /// A percentile in milliseconds; zero of nothing.
+    /// A percentile in milliseconds; zero if there are no samples.
     pub fn ms(&self, percentile: f64) -> f64 {
         self.all.ms(percentile)
     }
 
-    /// Whether a percentile falls among requests that were never answered.
+    /// Whether a percentile is only a lower bound, because it reaches the waiting time of a timed-out request.
     pub fn is_at_least(&self, percentile: f64) -> bool {
         self.given_up_from.is_some_and(|from| from <= self.all.0.value_at_percentile(percentile))
     }
 
-    /// A percentile as it is read.
+    /// Formats a percentile's milliseconds with `words`, prefixed with "≥" if it is only a lower bound.
     pub fn text(&self, percentile: f64, words: impl Fn(f64) -> String) -> String {
         if self.is_empty() {
             return "-".to_owned();
@@ -64,14 +63,14 @@ impl Spread {
         format!("{sign}{}", words(self.ms(percentile)))
     }
 
-    /// Whether a percentile of latencies from the intended time tells mostly how late the generator was: from the first
-    /// datagram on it is less than half.
+    /// Whether a percentile of this corrected latency is mostly the generator's send delay: more than twice the `raw`
+    /// one, and more than 1 ms above it.
     pub fn is_own_lateness(&self, raw: &Self, percentile: f64) -> bool {
         let (corrected, raw) = (self.ms(percentile), raw.ms(percentile));
         LATENESS_MS_MAX < corrected - raw && 2.0 * raw < corrected
     }
 
-    /// The usual percentiles of which that is so, in words.
+    /// A clause that names the usual percentiles that are mostly the generator's send delay, if there are any.
     pub fn own_lateness(&self, raw: &Self) -> Option<String> {
         let names = NAMED.iter().filter(|(percentile, _)| self.is_own_lateness(raw, *percentile));
         let names: Vec<&str> = names.map(|(_, name)| *name).collect();

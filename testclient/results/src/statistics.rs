@@ -1,37 +1,35 @@
-//! Medians and intervals that assume nothing about how the figures are spread.
+//! Medians with distribution-free confidence intervals.
 //!
-//! The interval of a median is between two order statistics: that the true median lies outside has the
-//! probability of that many heads (or tails) of as many coins, whatever the distribution. Nine rounds leave
-//! out the smallest and the largest and cover 96 %. The interval of a ratio of two independent sets of figures lies
-//! in the same way between two of all their pairwise ratios; how likely the true one lies outside is known from the
-//! rank-sum test. Deliberately not here: means and standard deviations,
-//! which one disturbed second would spoil.
+//! A median's interval lies between two order statistics, and its coverage follows from the binomial distribution (sign
+//! test). With nine rounds, it excludes the smallest and the largest sample and covers 96 %. The interval for the ratio
+//! of two independent sets lies between two of their pairwise ratios, and its coverage follows from the rank-sum test.
+//! Deliberately not here: means and standard deviations, which one disturbed second would distort.
 
 use serde::Serialize;
 
-/// How often figures are drawn again to see how they scatter.
+/// The number of bootstrap resamples.
 const RESAMPLES: usize = 1_000;
 
-/// What an interval must cover to decide anything.
+/// The confidence level that an interval needs to support a verdict.
 pub const COVERAGE_MIN: f64 = 0.95;
 
-/// A median, and where the true one lies.
+/// A median with its confidence interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Estimate {
     /// The median.
     pub median: f64,
     /// Lower end of the interval.
     pub low: f64,
-    /// Upper end.
+    /// Upper end of the interval.
     pub high: f64,
-    /// The probability that the true median lies between.
+    /// The interval's confidence level, from 0 to 1.
     pub coverage: f64,
-    /// How many figures there were.
+    /// The number of samples; for a ratio of two sets, that of the smaller set.
     pub count: usize,
 }
 
 impl Estimate {
-    /// Of these figures; `None` if there are none.
+    /// Estimates the median of the finite values in `figures`; `None` if there are none.
     pub fn of(figures: &[f64]) -> Option<Self> {
         let mut sorted: Vec<f64> = figures.iter().copied().filter(|figure| figure.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
@@ -45,8 +43,8 @@ impl Estimate {
         Some(Self { median, low: sorted[outside], high: sorted[count - 1 - outside], coverage, count })
     }
 
-    /// The ratio of the medians of two independent sets of figures, and where the true one lies: four figures on
-    /// each side are the fewest that can be sure. `None` if there is nothing to divide.
+    /// The ratio of the medians of two independent sets, with its confidence interval. Sets of equal size need four
+    /// samples each to reach [`COVERAGE_MIN`]. `None` if a set has no positive finite value.
     pub fn of_ratio(figures: &[f64], by: &[f64]) -> Option<Self> {
         let (own, by) = (positive(figures), positive(by));
         let median = Self::of(&own)?.median / Self::of(&by)?.median;
@@ -62,18 +60,18 @@ impl Estimate {
         Some(Self { median, low, high, coverage: coverage(outside).max(0.0), count: own.len().min(by.len()) })
     }
 
-    /// Whether the interval is sure enough to decide something.
+    /// Whether the confidence level is at least [`COVERAGE_MIN`].
     pub fn is_sure(&self) -> bool {
         COVERAGE_MIN <= self.coverage
     }
 
-    /// Whether two intervals have a figure in common.
+    /// Whether the two confidence intervals overlap.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.low <= other.high && other.low <= self.high
     }
 }
 
-/// How many figures can be left out at each end, so that the rest still covers enough.
+/// How many of `count` sorted samples can be dropped at each end while the interval keeps [`COVERAGE_MIN`].
 fn left_out(count: usize) -> usize {
     let covers = |outside: usize| COVERAGE_MIN <= 1.0 - 2.0 * tail(count, outside);
     (1..count.div_ceil(2)).take_while(|&outside| covers(outside)).last().unwrap_or(0)
@@ -94,14 +92,16 @@ fn positive(figures: &[f64]) -> Vec<f64> {
     figures.iter().copied().filter(|figure| figure.is_finite() && 0.0 < *figure).collect()
 }
 
-/// In how many of all orders of two sets of figures exactly 0, 1, 2 … pairs stand the wrong way round.
+/// The null distribution of the Mann-Whitney U statistic for sets of these sizes: entry k counts the orderings with U =
+/// k.
 fn rank_sum_ways(own: usize, by: usize) -> Vec<f64> {
-    // With none on one side there is one order, and no pair.
+    // If one set is empty, there is one ordering, with U = 0.
     let mut row: Vec<Vec<f64>> = vec![vec![1.0]; by + 1];
     for one in 1..=own {
         let mut next = vec![vec![1.0]];
         for other in 1..=by {
-            // The largest of all is one of ours, and above all of theirs, or one of theirs.
+            // The largest sample is either from the first set, which adds `other` to U, or from the second, which
+            // adds 0.
             let mut ways = vec![0.0; one * other + 1];
             row[other].iter().enumerate().for_each(|(pairs, count)| ways[pairs + other] += count);
             next[other - 1].iter().enumerate().for_each(|(pairs, count)| ways[pairs] += count);
@@ -112,8 +112,8 @@ fn rank_sum_ways(own: usize, by: usize) -> Vec<f64> {
     row.swap_remove(by)
 }
 
-/// Where the ratio of the means of two series lies, if their parts are drawn again in blocks, which keeps what
-/// follows on one another together. It knows only the scatter within the series. `None` for short series.
+/// A confidence interval for the ratio of two series' means, by a block bootstrap, which preserves autocorrelation. It
+/// reflects only the variation within the series. `None` if one is shorter than two blocks or a bound is not finite.
 pub fn resampled_ratio(figures: &[f64], by: &[f64], block: usize) -> Option<(f64, f64)> {
     if figures.len() < 2 * block || by.len() < 2 * block {
         return None;

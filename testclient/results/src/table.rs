@@ -20,7 +20,7 @@ impl Table {
         }
     }
 
-    /// The same with its last column, which holds words, flush left.
+    /// Left-aligns the last column too, for free text.
     pub fn with_words_last(mut self) -> Self {
         self.is_last_left = true;
         self
@@ -33,11 +33,11 @@ impl Table {
 
     /// Adds a row.
     pub fn row(&mut self, cells: Vec<String>) {
-        // Names come from users' files.
+        // Cells may hold names from users' files, so control characters are escaped.
         self.rows.push(cells.iter().map(|cell| lines_shown(cell)).collect());
     }
 
-    /// The same table with every cell changed.
+    /// A copy of the table with `change` applied to every cell, including the headings.
     pub fn mapped(&self, change: impl Fn(&str) -> String) -> Self {
         let row = |row: &Vec<String>| row.iter().map(|cell| change(cell)).collect();
         Self { rows: self.rows.iter().map(row).collect(), ..*self }
@@ -48,7 +48,7 @@ impl Table {
         self.rows.split_first().map_or((&[], &[]), |(headings, rows)| (headings, rows))
     }
 
-    /// The whole text, without a line end behind it.
+    /// Renders the table, without a trailing newline.
     pub fn text(&self) -> String {
         let columns = self.rows[0].len();
         let width =

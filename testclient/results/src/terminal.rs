@@ -12,7 +12,7 @@ macro_rules! print {
     };
 }
 
-/// The same with a line feed.
+/// Prints escaped text and a line feed to standard output, and ignores write errors.
 #[macro_export]
 macro_rules! println {
     ($($arguments:tt)*) => {
@@ -28,7 +28,7 @@ macro_rules! eprint {
     };
 }
 
-/// The same with a line feed.
+/// Prints escaped text and a line feed to standard error, and ignores write errors.
 #[macro_export]
 macro_rules! eprintln {
     ($($arguments:tt)*) => {

@@ -1,11 +1,11 @@
-//! Figures as people read them, the same in every kind of report.
+//! Number formatting shared by all reports.
 //!
-//! Three digits that matter, thousands parted by commas, and the unit always there. Deliberately not here:
-//! whole sentences; those are written where their meaning is known.
+//! Figures have about three significant digits, commas as thousands separators, and usually a unit. Deliberately not
+//! here: whole sentences; those are written where their meaning is known.
 
 use crate::result::{Arrivals, Loop};
 
-/// A whole number with its thousands parted.
+/// Formats an integer with thousands separators.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -28,7 +28,7 @@ pub fn rate(rate: f64) -> String {
     if rate.is_finite() { per_second(rate) + " /s" } else { "-".to_owned() }
 }
 
-/// A number of events a second where the sentence names the unit.
+/// Formats a rate without its unit.
 pub fn per_second(rate: f64) -> String {
     match rate {
         rate if rate < 10.0 => format!("{rate:.2}"),
@@ -37,7 +37,7 @@ pub fn per_second(rate: f64) -> String {
     }
 }
 
-/// A time in milliseconds with three digits that matter.
+/// Formats milliseconds with about three significant digits and no unit.
 pub fn milliseconds(ms: f64) -> String {
     match ms {
         ms if ms < 10.0 => format!("{ms:.2}"),
@@ -55,7 +55,7 @@ pub fn latency(ms: f64) -> String {
     }
 }
 
-/// A latency at a tick of an axis, which is a round one.
+/// Formats a latency for an axis tick, as a whole number of ns, µs, ms or s.
 pub fn latency_tick(ms: f64) -> String {
     match ms {
         ms if ms < 0.999e-3 => format!("{} ns", (ms * 1e6).round()),
@@ -65,7 +65,7 @@ pub fn latency_tick(ms: f64) -> String {
     }
 }
 
-/// A share of one, in percent; what is not nothing never looks like nothing.
+/// Formats a fraction as a percentage, without rounding a nonzero one to zero.
 pub fn percent(share: f64) -> String {
     let percent = 100.0 * share;
     match percent {
@@ -78,7 +78,7 @@ pub fn percent(share: f64) -> String {
     }
 }
 
-/// A length of time.
+/// Formats a duration, such as `4.5 s` or `3 min 20 s`.
 pub fn seconds(seconds: f64) -> String {
     match seconds {
         seconds if seconds < 10.0 => format!("{seconds:.1} s"),
@@ -93,7 +93,7 @@ pub fn seconds(seconds: f64) -> String {
     }
 }
 
-/// A length of time that is only roughly known.
+/// Formats an approximate duration in a single unit.
 pub fn about(seconds: f64) -> String {
     match seconds {
         seconds if seconds < 90.0 => format!("{seconds:.0} s"),
@@ -102,7 +102,7 @@ pub fn about(seconds: f64) -> String {
     }
 }
 
-/// An amount of memory or data.
+/// Formats a size in decimal units, from B to GB.
 pub fn bytes(bytes: f64) -> String {
     match bytes {
         bytes if bytes < 1e3 => format!("{bytes:.0} B"),
@@ -112,7 +112,7 @@ pub fn bytes(bytes: f64) -> String {
     }
 }
 
-/// How requests were timed.
+/// Describes a load's pacing, such as `closed, 16 clients`.
 pub fn timing(timing: &Loop) -> String {
     match *timing {
         Loop::Open { rate: per_second, arrivals: Arrivals::Constant } => {
@@ -125,7 +125,7 @@ pub fn timing(timing: &Loop) -> String {
     }
 }
 
-/// How requests were timed, in as few words as tell rates or numbers of clients apart.
+/// Describes a load's pacing by only its rate or client count.
 pub fn brief_timing(timing: &Loop) -> String {
     match *timing {
         Loop::Open { rate: per_second, .. } => rate(per_second),
@@ -133,7 +133,7 @@ pub fn brief_timing(timing: &Loop) -> String {
     }
 }
 
-/// A moment as a date and time of day in UTC.
+/// Formats a Unix timestamp as `YYYY-MM-DD hh:mm:ss UTC`.
 pub fn moment(unix_seconds: u64) -> String {
     let (days, rest) = (unix_seconds / 86_400, unix_seconds % 86_400);
     let (year, month, day) = date(days);

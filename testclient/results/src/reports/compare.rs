@@ -1,10 +1,10 @@
-//! Two or three results held against each other, load by load, with a verdict that knows about noise.
+//! Compares two or three results load by load, and tests whether the differences are significant.
 //!
-//! A figure of each repeat on one side is divided by that of each repeat on the other; if the whole interval of the
-//! ratio lies on one side of one, the second result is better or worse, else no difference can be told. That takes four
-//! repeats a side; of one repeat the spread between runs is unknown, and only the scatter of its seconds is shown.
-//! Loads that differ in their settings, are incomplete, or do not show the servers are not compared, and the reason is
-//! given. Deliberately not here: results with disturbed rounds taken in turns (`bench`), which cancel drift.
+//! A metric of each repetition on one side is divided by that of each repetition on the other. The difference is
+//! significant if the ratio's confidence interval excludes 1, which takes four repetitions per side. With a single one,
+//! the variance between runs is unknown, and only the variation between its seconds is shown. Loads that have different
+//! settings, are incomplete, or were limited by the generator are not compared, and the reason is given. Deliberately
+//! not here: the interleaved rounds of `bench`, which cancel drift.
 
 use std::collections::BTreeSet;
 
@@ -14,88 +14,90 @@ use crate::statistics::{COVERAGE_MIN, Estimate, resampled_ratio};
 use crate::table::Table;
 use crate::words;
 
-/// What settings may differ in without changing what is measured.
+/// Settings that may differ between compared results, because they do not change what is measured.
 const HARMLESS_SETTINGS: [&str; 8] =
     ["seed", "json", "html", "markdown", "csv", "hdr-log", "servers", "violet-binary"];
-/// The same of words of a step that say which loads there are, or stand in each load as its timing.
+/// Step settings (the part after the last dot) that may differ too, because they only select the loads or are compared
+/// as each load's timing.
 const HARMLESS_WORDS: [&str; 7] =
     ["rates", "clients", "cells", "from-rate", "factor", "rate-max", "simulated"];
-/// Fewer than this many answers above a percentile make it a matter of chance.
+/// A percentile is compared only if at least this many samples lie above it. With fewer, it is mostly noise.
 const ANSWERS_ABOVE_MIN: f64 = 10.0;
-/// Seconds that are drawn together, since what slows one often slows the next.
+/// The block length of the bootstrap over seconds. Blocks are needed because consecutive seconds are correlated.
 const BLOCK_SECONDS: usize = 5;
-/// Windows may differ by this share.
+/// The largest relative difference in measurement duration at which two loads are still compared.
 const WINDOW_SHARE: f64 = 0.01;
 
-/// What is compared.
+/// The metric that is compared.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Measure {
-    /// Good answers a second.
+    /// Correct replies per second.
     Goodput,
-    /// A corrected percentile.
+    /// A latency percentile, measured from the scheduled send time.
     Percentile(f64),
-    /// The share of requests that ended well.
+    /// The fraction of sent requests that got a correct reply.
     Success,
-    /// The servers' processor time for a good answer.
+    /// The servers' CPU time per correct reply.
     Cost,
-    /// Answers that cannot be right.
+    /// The number of incorrect replies.
     Wrong,
 }
 
-/// What can be said of a figure.
+/// The outcome of comparing a metric with the baseline.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
-    /// Surely better than the first result.
+    /// Significantly better than the baseline, which is the first result.
     Better,
-    /// Surely worse.
+    /// Significantly worse than the baseline.
     Worse,
     /// The noise is larger than the difference.
     NoDifference,
-    /// Why nothing can be said.
+    /// No comparison is possible, for this reason.
     CannotBeCompared(String),
 }
 
-/// One figure of one load of one result beside the first.
+/// One metric of one load, compared between the baseline (the first result) and another result.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The load's name.
     pub load: String,
-    /// The result that is held against the first.
+    /// The name of the result that is compared with the baseline.
     pub other: String,
-    /// The figure.
+    /// The metric that is compared.
     pub measure: Measure,
-    /// Its medians, first and other.
+    /// The baseline's value and the other result's: medians over the repetitions, or totals for wrong replies.
     pub figures: [f64; 2],
-    /// Other divided by first.
+    /// The other result's value divided by the baseline's.
     pub ratio: Option<Estimate>,
-    /// Bounds of the ratio by the seconds within two single runs, which say nothing of other runs.
+    /// If a side has only one repetition, the ratio's bootstrap interval over seconds. It ignores variance between
+    /// runs.
     pub within: Option<(f64, f64)>,
-    /// What can be said.
+    /// The outcome of comparing a metric with the baseline.
     pub verdict: Verdict,
-    /// Whether it is worse by more than is tolerated.
+    /// Whether the metric has regressed by more than the tolerance.
     pub is_beyond: bool,
 }
 
-/// Everything that was found.
+/// The outcome of comparing results with a baseline.
 #[derive(Clone, Debug)]
 pub struct Comparison {
-    /// What applies to the whole.
+    /// Footnotes to the table, such as why loads were not compared.
     pub notes: Vec<String>,
-    /// By load and figure.
+    /// One row per compared result, load and metric.
     pub rows: Vec<Row>,
 }
 
 /// How to compare.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// The share by which a figure may be worse.
+    /// The tolerated regression, as a fraction.
     pub tolerance: f64,
     /// Settings that are meant to differ.
     pub meant: Vec<String>,
 }
 
 impl Verdict {
-    /// In words.
+    /// The verdict's text in reports.
     pub fn text(&self) -> String {
         match self {
             Self::Better => "better".to_owned(),
@@ -107,7 +109,7 @@ impl Verdict {
 }
 
 impl Measure {
-    /// Its name with its unit.
+    /// The metric's name in reports.
     pub fn name(self) -> String {
         match self {
             Self::Goodput => "goodput".to_owned(),
@@ -118,7 +120,7 @@ impl Measure {
         }
     }
 
-    /// A figure of it.
+    /// Formats a value of this metric with its unit.
     pub fn text(self, figure: f64) -> String {
         match self {
             _ if figure.is_nan() => "-".to_owned(),
@@ -134,7 +136,7 @@ impl Measure {
         matches!(self, Self::Goodput | Self::Success)
     }
 
-    /// The figure of one repeat.
+    /// The metric's value in one repetition; `None` if there is too little data.
     fn of(self, phase: &Phase) -> Option<f64> {
         match self {
             Self::Goodput => Some(phase.good_per_second()),
@@ -151,7 +153,7 @@ impl Measure {
         }
     }
 
-    /// The figure second by second, where there is one.
+    /// The metric's per-second series, if results record one.
     fn by_second(self, phase: &Phase) -> Option<Vec<f64>> {
         let of = |figure: fn(&crate::result::Second) -> f64| phase.seconds.iter().map(figure).collect();
         match self {
@@ -164,7 +166,7 @@ impl Measure {
 }
 
 impl Comparison {
-    /// Holds all results against the first; each comes with its name.
+    /// Compares each named result with the first.
     pub fn of(results: &[(String, RunResult)], rules: &Rules) -> Self {
         let mut notes = Vec::new();
         let mut rows = Vec::new();
@@ -292,7 +294,7 @@ fn refusal(
         }
     }
     let names: BTreeSet<&String> = first.settings.keys().chain(other.settings.keys()).collect();
-    // Plans name settings after their steps: `open.value-bytes`.
+    // Plans prefix a setting with its step's name: `open.value-bytes`.
     let word = |name: &str| name.rsplit_once('.').map_or(name, |(_, word)| word).to_owned();
     let is_free = |name: &str| {
         HARMLESS_SETTINGS.contains(&name)
@@ -333,7 +335,8 @@ fn unmatched(first_name: &str, first: &RunResult, name: &str, other: &RunResult)
     [lacking(first, first_name, other), lacking(other, name, first)].into_iter().flatten().collect()
 }
 
-/// The load of the other side that is the same, or at least of the same group and timing.
+/// The counterpart of `load` in the same group of `others`: an exact match, else one with the same timing, else the
+/// group's only load.
 fn partner<'a, 'b>(load: &Load, others: &'b [Load<'a>]) -> Option<&'b Load<'a>> {
     let (one, mut candidates) = (load.first(), others.iter().filter(|other| other.group == load.group));
     let same_timing: Vec<_> = candidates.clone().filter(|other| other.first().timing == one.timing).collect();
@@ -341,7 +344,7 @@ fn partner<'a, 'b>(load: &Load, others: &'b [Load<'a>]) -> Option<&'b Load<'a>> 
     if let Some(found) = same_timing.iter().find(is_same).or(same_timing.first()) {
         return Some(found);
     }
-    // A group with one setting on each side is meant to be the same.
+    // If the other side's group has only one load, that must be the intended counterpart.
     let only = candidates.next()?;
     candidates.next().is_none().then_some(only)
 }
@@ -368,7 +371,7 @@ fn pair(first: &RunResult, name: &str, other: &RunResult, whole: Option<&str>, r
     rows
 }
 
-/// What is not the same in two loads.
+/// Describes the first setting that differs between two loads, unless `rules` allow it.
 fn setting_difference(load: &Load, other: &Load, rules: &Rules) -> Option<String> {
     let (one, two) = (load.first(), other.first());
     let is_meant = |name: &str| rules.meant.iter().any(|meant| meant == name);
@@ -388,7 +391,7 @@ fn setting_difference(load: &Load, other: &Load, rules: &Rules) -> Option<String
     found.map(|(name, _, one, two)| format!("the loads differ ({name}: {one} / {two})"))
 }
 
-/// Why a figure of a load does not show the servers.
+/// Why a load's metric is unusable, if it is: the generator was the bottleneck, or a latency's target rate was missed.
 fn spoiled(load: &Load, measure: Measure) -> Option<String> {
     if let Some(why) = load.phases.iter().find_map(|phase| phase.generator.limited.as_ref()) {
         return Some(format!("the generator was the bottleneck: {why}"));
@@ -437,11 +440,11 @@ fn row(
     })
 }
 
-/// What single repeats lack.
+/// The reason given when a side has only one repetition.
 const SINGLE: &str = "there is only one repetition, so the variance between runs is unknown (run the plan with --set \
     repeats=4)";
 
-/// The ratio of single repeats, by their seconds.
+/// A bootstrap interval for the ratio, from the per-second values of each side's first repetition.
 fn seconds_ratio(load: &Load, other: &Load, measure: Measure) -> Option<(f64, f64)> {
     let seconds = |load: &Load| measure.by_second(load.first());
     resampled_ratio(&seconds(other)?, &seconds(load)?, BLOCK_SECONDS)
@@ -472,7 +475,7 @@ fn is_beyond(ratio: &Estimate, measure: Measure, tolerance: f64) -> bool {
     }
 }
 
-/// Wrong answers are no matter of noise: one is too many.
+/// The row for wrong replies, if either side has any. It needs no significance test, because one is too many.
 fn wrong_row(load: &Load, other: &Load, name: &str, refused: Option<&str>) -> Option<Row> {
     let figures = [load, other].map(|load| load.counts().wrong as f64);
     if figures == [0.0, 0.0] {

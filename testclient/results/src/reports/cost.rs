@@ -1,8 +1,7 @@
-//! What the servers used for a load, by request.
+//! The servers' resource usage per request.
 //!
-//! Processor time and memory are the kernel's figures; datagrams, bytes and what was sent again are the servers' own
-//! counts, which only Violet tells. What is not told is not zero, and the table says so. Each figure is the median of
-//! the repeats.
+//! CPU time and memory come from the kernel. Datagrams, bytes and retransmissions are server counters that only Violet
+//! reports; the table marks missing ones instead of showing zero. Each figure is the median of the repetitions.
 
 use super::digest::{Load, cost_us};
 use crate::result::{Cost, Phase};
@@ -10,20 +9,20 @@ use crate::statistics::Estimate;
 use crate::table::Table;
 use crate::words;
 
-/// Where no server tells a figure.
+/// The table entry for a figure that the servers do not report.
 pub const NOT_TOLD: &str = "not told";
 
-/// Datagrams between servers that were sent again for each request, where the servers tell.
+/// Retransmissions between servers per request, if the servers report them.
 pub fn sent_again_per_request(phase: &Phase) -> Option<f64> {
     per_request(phase, phase.cost?.retransmissions?)
 }
 
-/// Something that the servers counted in a phase, for each of its requests.
+/// Divides `count` by the phase's sent requests; `None` if there were none.
 pub fn per_request(phase: &Phase, count: u64) -> Option<f64> {
     (0 < phase.counts.sent).then(|| count as f64 / phase.counts.sent as f64)
 }
 
-/// The figures of all loads; `None` where nothing is known of any.
+/// The resource usage table; `None` if no load has such data.
 pub fn table(loads: &[Load]) -> Option<Table> {
     let headings =
         ["load", "CPU/answer", "memory of all", "datagrams/request", "bytes/request", "sent again/request"];
@@ -53,7 +52,7 @@ fn row(load: &Load) -> Vec<String> {
     ]
 }
 
-/// A number that is usually far below one; what is not nothing never looks like nothing.
+/// Formats a number that is usually far below 1, without rounding a nonzero one to zero.
 pub fn few(number: f64) -> String {
     match number {
         0.0 => "0".to_owned(),

@@ -21,7 +21,7 @@ const PERCENTILES: [f64; 5] = [50.0, 90.0, 99.0, 99.9, 100.0];
 /// Writes the four files into a directory, which is made if need be.
 ///
 /// # Errors
-/// One sentence that names the file.
+/// If a file cannot be written.
 pub fn write(directory: &Path, results: &[(String, RunResult)]) -> Result<()> {
     let cannot = |path: &Path| format!("cannot write {}", path.display());
     fs::create_dir_all(directory).with_context(|| cannot(directory))?;
@@ -37,7 +37,7 @@ pub fn write(directory: &Path, results: &[(String, RunResult)]) -> Result<()> {
     Ok(())
 }
 
-/// Every phase of every result with its name.
+/// Every phase, with its result's name as a CSV field.
 fn each(results: &[(String, RunResult)]) -> impl Iterator<Item = (String, &Phase)> {
     results.iter().flat_map(|(name, result)| result.phases.iter().map(move |phase| (field(name), phase)))
 }
@@ -162,7 +162,7 @@ fn events(results: &[(String, RunResult)]) -> String {
     text
 }
 
-/// Loop, rate, arrivals and clients.
+/// The four CSV fields `loop`, `rate_per_s`, `arrivals` and `clients`.
 fn timing(timing: &Loop) -> String {
     match timing {
         Loop::Open { rate, arrivals: Arrivals::Constant } => format!("open,{rate},constant,"),
@@ -195,7 +195,7 @@ fn latency_headings(kind: &str) -> String {
     ["p50", "p90", "p99", "p99.9", "max"].map(|name| format!("{kind}_{name}_ms")).join(",")
 }
 
-/// What falls among requests that were never answered is at least so long; `timed_out` tells how many they are.
+/// The percentile fields. One that falls among timed-out requests is only a lower bound; see the `timed_out` column.
 fn latencies(latency: &Spread) -> String {
     let of = |percentile| if latency.is_empty() { String::new() } else { latency.ms(percentile).to_string() };
     PERCENTILES.map(of).join(",")
@@ -205,8 +205,7 @@ fn known(figure: Option<impl ToString>) -> String {
     figure.map_or(String::new(), |figure| figure.to_string())
 }
 
-/// A field, in quotes if it must be. A spreadsheet takes a leading sign for a formula; such text gets a quote before
-/// it.
+/// Quotes a CSV field if necessary. Text that a spreadsheet would read as a formula gets a leading apostrophe.
 fn field(text: &str) -> String {
     let text = match text.chars().next() {
         Some('=' | '+' | '-' | '@' | '\t' | '\r') => format!("'{text}"),

@@ -1,10 +1,9 @@
 //! What every kind of report says about a result: loads with their repeats, key figures, caveats, and a
 //! verdict in a few sentences.
 //!
-//! A [`Load`] is one setting of one group with all its repeats. Rates are medians over the repeats, latencies
-//! come from the repeats' histograms added up. Whatever keeps a figure from being what it seems is a caveat,
-//! and every report prints a load's caveats beside its figures. Deliberately not here: how it is drawn, and
-//! comparisons between results.
+//! A [`Load`] is one setting of one group with all its repeats. Rates are medians over the repeats, latencies come from
+//! the repeats' histograms added up. Anything that could make a figure misleading is a caveat, and every report prints
+//! a load's caveats beside its figures. Deliberately not here: rendering, and comparisons between results.
 
 use super::knee::Knee;
 use super::scaling;
@@ -16,65 +15,65 @@ use crate::words;
 
 /// The most names of failed checks in a verdict.
 const FAILURES_NAMED_MAX: usize = 3;
-/// The word for loads whose tails say less.
+/// The caveat label for closed loops, whose tail latencies are not comparable with an open loop's.
 const CLOSED: &str = "closed loop";
 
-/// How the checks of a drill end, behind the name of the step.
+/// The suffix, after the step's name, of a fault drill's check for lost keys.
 pub const LOST: &str = ": keys lost";
-/// See [`LOST`].
+/// The suffix, after the step's name, of a fault drill's check that goodput recovers.
 pub const RECOVERS: &str = ": goodput recovers";
 
-/// One setting with all its repeats.
+/// One load configuration with all its repetitions.
 #[derive(Clone, Debug)]
 pub struct Load<'a> {
-    /// The group, with the timing if the group has several.
+    /// The group's name, plus any timing, server count or format that varies within the group.
     pub name: String,
-    /// What the repeats have in common.
+    /// The [`Phase::group`] of all repetitions.
     pub group: &'a str,
     /// The repeats in order; at least one.
     pub phases: Vec<&'a Phase>,
 }
 
-/// Something that must be known to read a load's figures.
+/// A condition that could make a load's figures misleading.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caveat {
-    /// As it stands beside each figure.
+    /// The short label shown next to the figures.
     pub word: &'static str,
-    /// As it is said once: a clause.
+    /// The full explanation, as a clause.
     pub text: String,
 }
 
-/// Which latency is meant.
+/// The point from which latency is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// From the intended time.
+    /// Latency from the scheduled send time, which corrects for coordinated omission.
     Corrected,
-    /// From the first datagram.
+    /// Latency from the first attempt.
     Raw,
-    /// From the latest datagram before the answer.
+    /// Latency from the last attempt before the reply, which excludes retry timeouts.
     LastTry,
 }
 
-/// Whether a result is good news.
+/// The overall status of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
-    /// All that was checked holds.
+    /// All checks passed.
     Good,
-    /// Nothing failed, but something must be known before the figures are used.
+    /// Nothing failed, but the figures have caveats.
     Doubtful,
     /// Something failed.
     Bad,
 }
 
 impl Caveat {
-    /// As it stands in a sentence about one figure.
+    /// The caveat's wording in the headline sentence: in full for a closed loop, otherwise only its label.
     fn quoted(self) -> String {
         if self.word == CLOSED { self.text } else { self.word.to_owned() }
     }
 }
 
 impl Tone {
-    /// One word for the head of a report.
+    /// The status label at the top of a report.
     pub fn word(self) -> &'static str {
         match self {
             Self::Good => "Good",
@@ -84,12 +83,12 @@ impl Tone {
     }
 }
 
-/// The first thing that is said.
+/// The summary at the top of a report.
 #[derive(Clone, Debug)]
 pub struct Verdict {
-    /// In a word.
+    /// The overall status of a result.
     pub tone: Tone,
-    /// In one to three sentences.
+    /// A few sentences about checks, correctness and performance.
     pub sentences: Vec<String>,
 }
 
@@ -106,14 +105,14 @@ pub fn loads(result: &RunResult) -> Vec<Load<'_>> {
     loads
 }
 
-/// Groups with several settings get these into their names, as far as they differ.
+/// Makes names unique within each group by appending the settings that differ.
 fn name_apart(loads: &mut [Load]) {
     let differs = |group: &str, of: &dyn Fn(&Phase) -> String| {
         let mut all = loads.iter().filter(|load| load.group == group).map(|load| of(load.first()));
         let first = all.next();
         all.any(|one| Some(one) != first)
     };
-    // Briefly if that is enough.
+    // The short form of the timing is used if it distinguishes the group's loads.
     let is_brief_enough = |group: &str| {
         let of_group = || loads.iter().filter(|load| load.group == group).map(|load| load.first().timing);
         let mut brief: Vec<String> = of_group().map(|timing| words::brief_timing(&timing)).collect();
@@ -193,12 +192,12 @@ impl<'a> Load<'a> {
         names
     }
 
-    /// The servers' processor time for a good answer in microseconds, of each repeat that knows it.
+    /// The servers' CPU microseconds per correct reply, for each repetition that recorded them.
     pub fn cost_us(&self) -> Vec<f64> {
         self.phases.iter().filter_map(|phase| cost_us(phase)).collect()
     }
 
-    /// What must be known to read this load's figures.
+    /// The conditions that could make this load's figures misleading.
     pub fn caveats(&self) -> Vec<Caveat> {
         let mut caveats = Vec::new();
         let mut push = |word, text| caveats.push(Caveat { word, text });
@@ -219,7 +218,7 @@ impl<'a> Load<'a> {
                 format!("generator limited{}: {first}", self.of_repeats(limited.len())),
             );
         } else {
-            // A generator that was the limit has said how late it was and what it left out.
+            // A "generator limited" caveat already covers send delay and skipped requests.
             let [corrected, raw] = [Kind::Corrected, Kind::Raw].map(|kind| self.latency(None, kind));
             if let Some(text) = corrected.own_lateness(&raw) {
                 push("generator late", text);
@@ -236,7 +235,7 @@ impl<'a> Load<'a> {
         caveats
     }
 
-    /// The words of all caveats.
+    /// The short labels of all caveats, separated by commas.
     pub fn caveat_words(&self) -> String {
         self.caveats().iter().map(|caveat| caveat.word).collect::<Vec<_>>().join(", ")
     }
@@ -265,13 +264,13 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// What else a reader should notice.
+    /// Observations such as retries, error codes and unexpected replies.
     pub fn remarks(&self) -> Vec<String> {
         findings::of(&self.phases)
     }
 }
 
-/// What must be known to read the figures of these loads, each once with the loads that it is about.
+/// Each distinct caveat of these loads, prefixed with the affected loads unless it applies to all.
 pub fn notes(loads: &[&Load]) -> Vec<String> {
     let each = gathered(loads, |caveat| caveat.text.clone());
     let sentence = |(text, names): (String, Vec<&str>)| match names.len() == loads.len() {
@@ -281,7 +280,7 @@ pub fn notes(loads: &[&Load]) -> Vec<String> {
     each.into_iter().map(sentence).collect()
 }
 
-/// The same in a word each, for a place beside a drawing.
+/// Like [`notes`], but with short labels and counts of loads, for a chart's caption.
 pub fn brief_notes(loads: &[&Load]) -> Vec<String> {
     let word = |(word, names): (String, Vec<&str>)| match names.len() == loads.len() {
         true => capitalised(&word),
@@ -303,7 +302,7 @@ fn gathered<'a>(loads: &[&'a Load], of: impl Fn(&Caveat) -> String) -> Vec<(Stri
     all
 }
 
-/// Of one phase: all latencies of one operation, or of all.
+/// A phase's latency distribution for one operation, or for all if `operation` is `None`.
 pub fn latency(phase: &Phase, operation: Option<&str>, kind: Kind) -> Spread {
     let mut all = Spread::default();
     let wanted = |name: &str| operation.is_none_or(|operation| operation == name);
@@ -318,7 +317,7 @@ pub fn latency(phase: &Phase, operation: Option<&str>, kind: Kind) -> Spread {
     all
 }
 
-/// The servers' processor time for a good answer, in microseconds.
+/// The servers' CPU microseconds per correct reply.
 pub fn cost_us(phase: &Phase) -> Option<f64> {
     let cost = phase.cost.as_ref()?;
     (0 < phase.counts.good).then(|| 1e6 * cost.processor_seconds / phase.counts.good as f64)
@@ -410,13 +409,13 @@ fn named(result: &RunResult, passed: Option<bool>) -> Vec<&str> {
     result.checks.iter().filter(|check| check.passed == passed).map(|check| check.name.as_str()).collect()
 }
 
-/// Makes a sentence of a clause.
+/// Converts the first letter to upper case.
 pub fn capitalised(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().map_or(String::new(), |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// What servers that failed cost: keys, and time. The checks of the step `faults` tell it.
+/// One sentence per fault drill, with its lost keys and recovery time, taken from the checks of the `faults` step.
 fn drills(result: &RunResult) -> Vec<String> {
     let drill = |check: &Check| {
         let step = check.name.strip_suffix(LOST)?;
@@ -443,7 +442,7 @@ fn speed_sentence(loads: &[Load]) -> Option<String> {
         return None;
     }
     let latency = best.latency(None, Kind::Corrected);
-    // The figure that people quote goes with all that it needs.
+    // People quote this sentence, so it includes the caveats.
     let caveats: Vec<String> = best.caveats().into_iter().map(Caveat::quoted).collect();
     let caveat = if caveats.is_empty() { String::new() } else { format!(" ({})", caveats.join("; ")) };
     let which = if loads.len() == 1 { String::new() } else { format!("Highest in {}: ", best.name) };

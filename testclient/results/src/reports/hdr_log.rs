@@ -15,13 +15,13 @@ use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 use super::digest::{self, Kind};
 use crate::result::{Latency, RunResult};
 
-/// Nanoseconds in the unit of the column of the longest latency.
+/// The divisor that converts the log's maximum-latency column to milliseconds.
 const NS_PER_MS: f64 = 1e6;
 
 /// Writes the log.
 ///
 /// # Errors
-/// One sentence that names the file.
+/// If a file cannot be written.
 pub fn write(path: &Path, result: &RunResult) -> Result<()> {
     let bytes = log(result).with_context(|| format!("cannot write {}", path.display()))?;
     fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))

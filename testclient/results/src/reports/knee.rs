@@ -1,5 +1,4 @@
-//! The knee of a group with several rates: how goodput and latency go with what is offered, where goodput
-//! peaks, and where the servers are overwhelmed.
+//! Analyses a sweep over offered rates: how goodput and latency change, where goodput peaks, and where overload begins.
 //!
 //! The overwhelmed point is the first load above all that were served well at which goodput falls a tenth below the
 //! peak, or at which more than one request of a hundred fails. Deliberately not here: the search that makes the loads.
@@ -9,49 +8,49 @@ use crate::result::{Loop, Phase};
 use crate::spread::Spread;
 use crate::words;
 
-/// Fewer rates make no curve.
+/// The fewest offered rates for which a group gets a knee curve.
 const RATES_MIN: usize = 3;
-/// Goodput below this share of the peak is a fall.
+/// Past the peak, goodput below this fraction of it indicates overload.
 const FALLEN_SHARE: f64 = 0.9;
-/// Failures above this share are too many.
+/// A larger fraction of failed requests indicates overload.
 const FAILURE_SHARE_MAX: f64 = 0.01;
 
-/// The loads of one group by rate.
+/// One group's goodput and latency as a function of the offered rate.
 #[derive(Clone, Debug)]
 pub struct Knee {
     /// The group.
     pub group: String,
-    /// In order of the rate.
+    /// The measurements, by ascending offered rate.
     pub points: Vec<Point>,
-    /// The index of the point with most good answers.
+    /// The index of the point with the highest goodput.
     pub peak: usize,
-    /// The index of the overwhelmed point, and why it is one.
+    /// The index of the point at which overload begins, with the symptom.
     pub overwhelmed: Option<(usize, String)>,
 }
 
-/// One rate.
+/// The measurements at one offered rate.
 #[derive(Clone, Debug)]
 pub struct Point {
-    /// What was asked for, requests a second.
+    /// The target rate in requests per second.
     pub offered: f64,
-    /// Right answers a second: median of the repeats.
+    /// Correct replies per second, as the median of the repetitions.
     pub good: f64,
-    /// The repeat with the fewest.
+    /// The lowest goodput of any repetition.
     pub good_min: f64,
-    /// The repeat with the most.
+    /// The highest goodput of any repetition.
     pub good_max: f64,
-    /// Corrected.
+    /// Latency from the scheduled send time.
     pub latency: Spread,
-    /// Share that failed.
+    /// The fraction of sent requests that failed.
     pub failures: f64,
     /// Whether the generator was the limit, so that failures say nothing about the servers.
     pub is_spoiled: bool,
-    /// Of the load, in words.
+    /// The labels of the load's caveats.
     pub caveats: String,
 }
 
 impl Knee {
-    /// Of every group with enough rates.
+    /// The knee curve of every group that has enough distinct rates.
     pub fn all(loads: &[Load]) -> Vec<Self> {
         let mut groups: Vec<&str> = loads.iter().map(|load| load.group).collect();
         groups.dedup();
@@ -119,7 +118,7 @@ impl Point {
     }
 }
 
-/// The first point above all that were served well, and what shows that it is too much.
+/// The index and symptom of the first overloaded point above all healthy ones, skipping generator-limited points.
 fn overwhelmed(points: &[Point], peak: usize) -> Option<(usize, String)> {
     let why = |(index, point): (usize, &Point)| {
         if FAILURE_SHARE_MAX < point.failures {

@@ -11,7 +11,7 @@ use crate::result::{Phase, RunResult};
 use crate::table::Table;
 use crate::words;
 
-/// The whole page.
+/// Renders one result as Markdown.
 pub fn page(name: &str, result: &RunResult) -> String {
     let verdict = digest::verdict(result);
     let loads = digest::loads(result);
@@ -52,7 +52,7 @@ pub fn page(name: &str, result: &RunResult) -> String {
     parts.join("\n\n") + "\n"
 }
 
-/// A comparison; each result comes with its name.
+/// Renders a comparison of named results as Markdown.
 pub fn comparison(results: &[(String, RunResult)], comparison: &Comparison, tolerance: f64) -> String {
     let names: Vec<&str> = results.iter().map(|(name, _)| name.as_str()).collect();
     let mut parts = vec![format!("## {}", escape(&names.join(" / ")))];
@@ -62,7 +62,7 @@ pub fn comparison(results: &[(String, RunResult)], comparison: &Comparison, tole
     parts.join("\n\n") + "\n"
 }
 
-/// A table for each load that was made against several numbers of servers, and once how to read them.
+/// A scaling table for each load that ran on several cluster sizes, followed by one note on interpreting them.
 fn against_servers(result: &RunResult, loads: &[Load]) -> Vec<String> {
     let study = |(timing, same): &(String, Vec<&Load>)| {
         let phases: Vec<&Phase> = same.iter().flat_map(|load| load.phases.iter().copied()).collect();
@@ -108,7 +108,7 @@ fn setting(result: &RunResult) -> String {
     format!("<details><summary>Configuration and machine</summary>\n\n{}\n\n</details>", safe(&table))
 }
 
-/// A table whose cells cannot break out.
+/// Renders a table with its cells escaped for Markdown.
 fn safe(table: &Table) -> String {
     table.mapped(escape).text()
 }

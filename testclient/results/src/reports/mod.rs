@@ -1,9 +1,8 @@
 //! Reports about results: on a terminal, as a page, Markdown, CSV and HdrHistogram logs; comparisons; thresholds;
 //! and a live view while load is made.
 //!
-//! All of them read [`crate::result::RunResult`] and say the same about it ([`digest`]): figures, and beside each
-//! figure what keeps it from being what it seems. This file has the two commands, `report` and `compare`. Deliberately
-//! not here: making load.
+//! All of them read [`crate::result::RunResult`] and share one analysis of it ([`digest`]): figures, each with its
+//! caveats. This file has the two commands, `report` and `compare`. Deliberately not here: making load.
 
 mod compare;
 pub mod cost;
@@ -63,10 +62,10 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// Sees whether they can be written, before a run that takes long.
+    /// Checks that the outputs are writable, so that a long run does not fail at its end.
     ///
     /// # Errors
-    /// One sentence that names the file.
+    /// If a file cannot be written.
     pub fn check(&self) -> Result<()> {
         check_writable([&self.html, &self.markdown, &self.hdr_log].into_iter().flatten())?;
         let made = self.csv.as_ref().map_or(Ok(()), fs::create_dir_all);
@@ -95,10 +94,10 @@ pub struct CompareArguments {
     pub markdown: Option<PathBuf>,
 }
 
-/// Runs `report`; whether all thresholds hold.
+/// Runs the `report` command. Returns whether all thresholds are met.
 ///
 /// # Errors
-/// One sentence about a file or a threshold that cannot be used.
+/// If a threshold is invalid, or a file cannot be read or written.
 pub fn report(arguments: &ReportArguments) -> Result<bool> {
     let thresholds = thresholds::parse_all(&arguments.thresholds)?;
     let mut results = read_all(&arguments.results)?;
@@ -117,7 +116,7 @@ pub fn report(arguments: &ReportArguments) -> Result<bool> {
 /// Writes the files that were asked for; each result comes with its name.
 ///
 /// # Errors
-/// One sentence that names the file.
+/// If a file cannot be written, or `--hdr-log` is used with other than one result.
 pub fn write(outputs: &Outputs, results: &[(String, RunResult)]) -> Result<()> {
     if let Some(path) = &outputs.html {
         write_text(path, &html::page(results))?;
@@ -138,15 +137,15 @@ pub fn write(outputs: &Outputs, results: &[(String, RunResult)]) -> Result<()> {
     Ok(())
 }
 
-/// What a person reads of one result at the end of a run.
+/// The text report that is printed at the end of a run.
 pub fn summary(name: &str, result: &RunResult) -> String {
     text::page(name, result)
 }
 
-/// Runs `compare`; whether nothing is worse by more than is tolerated.
+/// Runs the `compare` command. Returns false if a metric has regressed beyond the tolerance.
 ///
 /// # Errors
-/// One sentence about a file that cannot be used, or when nothing at all could be compared.
+/// If the tolerance is invalid, a file cannot be read or written, or nothing could be compared.
 pub fn compare(arguments: &CompareArguments) -> Result<bool> {
     if !(0.0..100.0).contains(&arguments.tolerance) {
         bail!("--tolerance {}: must be at least 0 and below 100 percent", arguments.tolerance);
@@ -171,7 +170,7 @@ fn write_text(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Reads results and names them after their files, as briefly as tells them apart.
+/// Reads results and names them by their file stems, or by their paths if the stems are not unique.
 fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, RunResult)>> {
     let stem = |path: &PathBuf| path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     let whole = |path: &PathBuf| path.display().to_string();

@@ -1,6 +1,6 @@
 //! Results for tests, made from a seed: a grid, a search for the knee, a run with faults, a scaling study.
 //!
-//! The same always, so that what is drawn of them can be compared. Latencies are log-normal, rates wobble by a
+//! They are deterministic, so that their rendered reports can be compared. Latencies are log-normal, rates wobble by a
 //! few percent from repeat to repeat. Each fixed result is made once per process, because that is slow without
 //! optimisation. Deliberately not here: any real measurement.
 
@@ -15,10 +15,10 @@ use crate::result::{
     Phase, RunResult, Second, ServerShare,
 };
 
-/// How many different latencies stand for all of a histogram.
+/// The most latencies drawn for one histogram. Each is weighted to reach the full count.
 const DRAWS: u64 = 2_000;
 
-/// Draws from a seed.
+/// A seeded linear congruential generator.
 struct Draw(u64);
 
 impl Draw {
@@ -27,7 +27,7 @@ impl Draw {
         (self.0 >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// Nearly normal: twelve even draws.
+    /// An approximately standard normal number, from the sum of twelve uniform ones.
     fn normal(&mut self) -> f64 {
         (0..12).map(|_| self.next()).sum::<f64>() - 6.0
     }
@@ -41,13 +41,13 @@ struct Recipe<'a> {
     seconds: u64,
     timing: Loop,
     servers: usize,
-    /// Most answers a second; an open loop that asks more has time-outs.
+    /// The most replies per second. An open loop above this rate has timeouts.
     capacity: f64,
     median_ms: f64,
     sigma: f64,
-    /// Times `median_ms` for one server.
+    /// The index of a slow server, and its latency as a multiple of `median_ms`.
     bad_server: Option<(usize, f64)>,
-    /// Seconds in which nothing is answered.
+    /// The range of seconds in which throughput collapses.
     stall: Option<(u64, u64)>,
     seed: u64,
 }
@@ -126,7 +126,7 @@ fn phase(recipe: &Recipe) -> Phase {
     let capacity = recipe.capacity * wobble;
     let (offered_rate, answered_rate) = match recipe.timing {
         Loop::Open { rate, .. } if rate <= capacity => (rate, rate),
-        // Beyond it, work is lost on requests that their clients have given up.
+        // Above capacity, servers waste work on requests that have already timed out.
         Loop::Open { rate, .. } => (rate, capacity * (1.0 - 0.25 * (rate / capacity - 1.0))),
         Loop::Closed { .. } => (capacity, capacity),
     };
@@ -261,7 +261,7 @@ fn make_grid() -> RunResult {
     grid
 }
 
-/// One cell with many repeats; `speed` of one is that of the grid.
+/// `count` repetitions of cell R16, with `speed` times its throughput in [`grid`].
 pub fn repeats(count: usize, speed: f64, seed: u64) -> RunResult {
     let phases = (0..count).map(|repeat| {
         let capacity = 33_000.0 * speed;
@@ -283,7 +283,7 @@ pub fn repeats(count: usize, speed: f64, seed: u64) -> RunResult {
     result("repeats", phases.collect())
 }
 
-/// One group of rates up to beyond what the servers can.
+/// A sweep of offered rates that goes beyond the servers' capacity.
 pub fn scan() -> RunResult {
     static MADE: OnceLock<RunResult> = OnceLock::new();
     MADE.get_or_init(make_scan).clone()

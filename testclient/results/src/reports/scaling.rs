@@ -1,7 +1,6 @@
-//! What loads say about the number of servers: the same load against several numbers of them, as means over the repeats
-//! with their spread.
+//! Scaling studies: the same load on several cluster sizes, as means over the repetitions with their spread.
 //!
-//! Only of results in which nothing was done to the servers meanwhile, since a killed server is no smaller cluster.
+//! Results with injected faults are excluded, since a cluster with a killed server is not equivalent to a smaller one.
 
 use super::cost;
 use super::digest::{Kind, Load, latency};
@@ -10,19 +9,19 @@ use crate::table::Table;
 use crate::words;
 use crate::words::milliseconds;
 
-/// What may happen to servers without making their number another thing.
+/// The event kinds that do not disqualify a result as a scaling study.
 const HARMLESS_EVENTS: [&str; 1] = ["start"];
-/// Said with every figure.
+/// The caveat that accompanies scaling tables and charts.
 pub const HONEST: &str = "All nodes and the load generator share one machine, which limits throughput at every cluster size. \
     Compare the cost per request instead. It includes the nodes' background work, which weighs more at \
     low request rates.";
 
-/// Loads that were timed alike and made against several numbers of servers, with their timing.
+/// Groups loads by the description of their timing, and keeps the groups that cover several cluster sizes.
 pub fn studies<'a, 'b>(result: &RunResult, loads: &'b [Load<'a>]) -> Vec<(String, Vec<&'b Load<'a>>)> {
     if result.events.iter().any(|event| !HARMLESS_EVENTS.contains(&event.kind.as_str())) {
         return Vec::new();
     }
-    // The same nodes under another load are no repeat of this one.
+    // Only loads with the same rate or client count are comparable across cluster sizes.
     let mut studies: Vec<(String, Vec<&Load>)> = Vec::new();
     for load in loads {
         let timing = words::timing(&load.first().timing);
@@ -35,7 +34,7 @@ pub fn studies<'a, 'b>(result: &RunResult, loads: &'b [Load<'a>]) -> Vec<(String
     studies
 }
 
-/// What a request costs the fewest and the most servers, for the first such study that tells.
+/// A sentence on CPU time per request in the smallest and the largest cluster, from the first study that has the data.
 pub fn sentence(result: &RunResult, loads: &[Load]) -> Option<String> {
     studies(result, loads).into_iter().find_map(|(timing, same)| {
         let by_servers = |load: &&&Load| load.first().servers;

@@ -1,41 +1,41 @@
-//! The split by server, and which server stands out.
+//! Per-server statistics and outlier detection.
 //!
-//! A server stands out when its tail is twice the median of the others' tails, when it fails much more often than they
-//! do, or when it got half more or less of the requests than its share. Of two servers neither can be called the odd
-//! one, so there must be three. Deliberately not here: why it stands out.
+//! A server is an outlier if its p99 is over twice the median of the others', if it fails much more often, or if its
+//! request count differs from their median by more than half. This needs at least three servers. Deliberately not here:
+//! diagnosing the cause.
 
 use super::digest::Load;
 use crate::result::{Counts, Latency};
 use crate::statistics::Estimate;
 use crate::words;
 
-/// Fewer have no majority.
+/// The fewest servers among which an outlier can be identified.
 const SERVERS_MIN: usize = 3;
-/// With fewer answers than this on average nothing is said about shares.
+/// Uneven load is reported only if the other servers' median request count is at least this.
 const ANSWERS_MIN: u64 = 100;
-/// So many slow answers are no chance.
+/// A latency outlier needs at least this many slow requests, to rule out chance.
 const SLOW_ANSWERS_MIN: u64 = 20;
-/// How much slower than the others' median is slow.
+/// A server is slow if its p99 exceeds this multiple of the other servers' median p99.
 const TIMES_SLOWER: f64 = 2.0;
-/// Failures below this share are no server's in particular.
+/// A server is an outlier by failures only if more than this fraction of its requests failed.
 const FAILURE_SHARE_MIN: f64 = 0.01;
-/// How much more than the others' median is often.
+/// A server is an outlier by failures only if its failure rate exceeds this multiple of the others' median.
 const TIMES_MORE_FAILURES: f64 = 5.0;
 
-/// One server in all repeats of a load.
+/// One server's statistics over all repetitions of a load.
 #[derive(Clone, Debug)]
 pub struct Split {
     /// Its address.
     pub server: String,
-    /// What became of the requests that asked it.
+    /// The outcomes of the requests sent to this server.
     pub counts: Counts,
-    /// Corrected.
+    /// Latency from the scheduled send time.
     pub latency: Latency,
-    /// Why it stands out, if it does.
+    /// Why the server is an outlier, if it is.
     pub odd: Option<String>,
 }
 
-/// The servers of a load that were asked; empty if that is only one.
+/// The statistics of each server that received requests; empty if fewer than two did.
 pub fn split(load: &Load) -> Vec<Split> {
     let mut splits: Vec<Split> = Vec::new();
     for share in load.phases.iter().flat_map(|phase| &phase.by_server) {

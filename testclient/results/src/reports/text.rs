@@ -11,7 +11,7 @@ use crate::result::{Check, Event, Loop, Phase, RunResult};
 use crate::table::Table;
 use crate::words;
 
-/// The whole text.
+/// Renders one result for the terminal.
 pub fn page(name: &str, result: &RunResult) -> String {
     let verdict = digest::verdict(result);
     let mut parts = vec![format!("{name}: {}. {}", verdict.tone.word(), verdict.sentences.join(" "))];
@@ -51,7 +51,7 @@ fn event_line(event: &Event) -> String {
     format!("  at {at}{length}  {} {servers}: {}", event.kind, event.outcome)
 }
 
-/// What a terminal has room for.
+/// The columns of [`key_table`] that fit on a terminal.
 fn brief_table(loads: &[Load]) -> Table {
     let headings = ["load", "asked", "good", "p50", "p99", "p99.9", "failures", "note"];
     let mut table = Table::new(&headings, 1).with_words_last();
@@ -97,7 +97,7 @@ pub fn key_row(load: &Load) -> [String; 12] {
     ]
 }
 
-/// What else a reader should notice of each load, a line each.
+/// One line of observations for each load that has any.
 pub fn remarks(loads: &[Load]) -> Vec<String> {
     let line = |load: &Load| {
         let remarks = load.remarks();
@@ -106,7 +106,7 @@ pub fn remarks(loads: &[Load]) -> Vec<String> {
     loads.iter().filter_map(line).collect()
 }
 
-/// What was checked.
+/// The table of checks and their outcomes.
 pub fn checks_table(checks: &[Check]) -> Table {
     let mut table = Table::new(&["check", "holds", "seen"], 3);
     for check in checks {
@@ -115,7 +115,7 @@ pub fn checks_table(checks: &[Check]) -> Table {
     table
 }
 
-/// Whether something holds, in a word.
+/// The label for a check's outcome.
 pub fn holds(passed: Option<bool>) -> &'static str {
     match passed {
         Some(true) => "yes",
@@ -124,7 +124,7 @@ pub fn holds(passed: Option<bool>) -> &'static str {
     }
 }
 
-/// What was done to the servers.
+/// The table of events, such as injected faults.
 pub fn events_table(result: &RunResult) -> Table {
     let mut table = Table::new(&["at", "for", "event", "servers", "outcome"], 5);
     for event in &result.events {
@@ -141,7 +141,7 @@ pub fn events_table(result: &RunResult) -> Table {
     table
 }
 
-/// Cells of the graders' grid among the loads, with what the original reached in 2015.
+/// The loads that are cells of the graders' grid, each with the original 2015 server's rate, if known.
 pub fn grid_cells<'a, 'b>(loads: &'b [Load<'a>]) -> Vec<(&'b Load<'a>, Option<u32>)> {
     let cell = |load: &&Load| {
         let is_closed = matches!(load.first().timing, Loop::Closed { .. });
@@ -150,7 +150,7 @@ pub fn grid_cells<'a, 'b>(loads: &'b [Load<'a>]) -> Vec<(&'b Load<'a>, Option<u3
     loads.iter().filter_map(|load| Some((load, cell(&load)?.original()))).collect()
 }
 
-/// The grid beside the original's figures.
+/// The table that compares grid cells with the original 2015 server.
 pub fn grid_table(cells: &[(&Load, Option<u32>)]) -> Table {
     let headings = ["cell", "answered", "good", "original 2015", "times", "p50", "p99", "failures"];
     let mut table = Table::new(&headings, 1);
@@ -165,7 +165,7 @@ pub fn grid_table(cells: &[(&Load, Option<u32>)]) -> Table {
     table
 }
 
-/// Operations of a load: corrected and raw side by side.
+/// The per-operation table, with corrected and raw latency side by side.
 pub fn operations_table(loads: &[Load]) -> Table {
     let headings = [
         "load",
@@ -203,7 +203,7 @@ pub fn operations_table(loads: &[Load]) -> Table {
     table
 }
 
-/// How the run was made: names and what they are.
+/// The run's configuration and machines, as (name, value) rows.
 pub fn settings(result: &RunResult) -> Vec<(String, String)> {
     let mut rows = vec![
         ("made by".to_owned(), format!("violet-testclient {}", result.version)),

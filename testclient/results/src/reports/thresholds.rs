@@ -1,10 +1,10 @@
-//! Thresholds: small statements about a result that decide an exit code.
+//! Thresholds: conditions on a result that determine the exit code.
 //!
 //! `[operation.]figure relation limit [unit] [in load]`, for example `p99 < 20 ms`, `get.p99.9 < 50 ms in R16`,
-//! `failures < 1 %`, `goodput > 10000 /s`, `wrong = 0`. A statement without `in` is about every load, and so it
-//! holds only if it holds in the worst. A figure that is not what it seems decides nothing: a latency at
-//! a rate that was not reached never passes, and one that the generator spoiled neither passes nor fails.
-//! Deliberately not here: comparisons with another result.
+//! `failures < 1 %`, `goodput > 10000 /s`, `wrong = 0`. A statement without `in` is about every load, and so it holds
+//! only if it holds in the worst. An unreliable figure decides nothing: a latency at a rate that was not reached never
+//! passes, and one that the generator distorted neither passes nor fails. Deliberately not here: comparisons with
+//! another result.
 
 use std::ops::Range;
 
@@ -15,11 +15,11 @@ use crate::result::{Check, Counts, Phase, RunResult};
 use crate::spread::Spread;
 use crate::words;
 
-/// What can be asked about.
+/// The valid metrics, as listed in error messages.
 const FIGURES: &str = "p50, p99.9 or another percentile, mean, max, raw.p99, goodput, answered, sent, failures, \
 wrong, refused, timeouts, late, duplicates, foreign, undecodable, skipped, lateness, cpu";
 
-/// A statement.
+/// A parsed condition, such as `p99 < 20 ms`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Threshold {
     text: String,
@@ -79,29 +79,29 @@ enum Dimension {
     Count,
 }
 
-/// Reads statements, and names the first that is none.
+/// Parses thresholds, stopping at the first invalid one.
 ///
 /// # Errors
-/// One sentence that says where it is wrong and what would be right.
+/// On a syntax error. The message gives its position and what was expected.
 pub fn parse_all(texts: &[String]) -> Result<Vec<Threshold>> {
     texts.iter().map(|text| Threshold::parse(text)).collect()
 }
 
-/// Holds a result against statements.
+/// Evaluates each threshold on a result.
 pub fn check_all(thresholds: &[Threshold], result: &RunResult) -> Vec<Check> {
     thresholds.iter().map(|threshold| threshold.check(result)).collect()
 }
 
-/// Whether all hold. What could not be decided has not been shown to hold.
+/// Whether all checks passed. An undecided check has not.
 pub fn all_hold(checks: &[Check]) -> bool {
     checks.iter().all(|check| check.passed == Some(true))
 }
 
 impl Threshold {
-    /// Reads one statement.
+    /// Parses one threshold.
     ///
     /// # Errors
-    /// One sentence that says where it is wrong and what would be right.
+    /// On a syntax error. The message gives its position and what was expected.
     pub fn parse(text: &str) -> Result<Self> {
         let mut reader = Reader { text, at: 0 };
         let (operation, figure) = reader.figure()?;
@@ -112,17 +112,17 @@ impl Threshold {
         Ok(Self { text, operation, figure, relation, limit, load })
     }
 
-    /// As it was written.
+    /// The threshold's source text, with whitespace normalized.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The load that it is about, if that is not any.
+    /// The load named after `in`; `None` if the threshold applies to all loads.
     pub fn load(&self) -> Option<&str> {
         self.load.as_deref()
     }
 
-    /// Holds a result against it.
+    /// Evaluates the threshold on a result, and reports the worst outcome among the matching loads.
     pub fn check(&self, result: &RunResult) -> Check {
         let loads = digest::loads(result);
         let is_meant = |load: &&Load| {
@@ -162,7 +162,7 @@ impl Threshold {
         let holds = self.relation.decides(figure, is_at_least, self.limit);
         let caveats = load.caveat_texts();
         let caveat = if caveats.is_empty() { String::new() } else { format!("; {caveats}") };
-        // How requests ended is counted of all that were sent, whenever that was.
+        // Outcome counts cover every sent request, however late, so they stay valid if the generator fell behind.
         let is_count = self.figure.dimension() == Dimension::Count || self.figure == Figure::Failures;
         let is_limited = load.phases.iter().any(|phase| phase.generator.limited.is_some());
         let is_reached = load.phases.iter().all(|phase| phase.is_rate_reached());
@@ -176,7 +176,7 @@ impl Threshold {
         Seen { passed, text: format!("{sign}{figure} in {}{caveat}", load.name) }
     }
 
-    /// Whether a latency is only known to be at least what it seems, and whether it is mostly the generator's own.
+    /// Returns (the latency is only a lower bound because of timeouts, it is mostly the generator's send delay).
     fn doubts(&self, load: &Load) -> (bool, bool) {
         let of = |kind| load.latency(self.operation.as_deref(), kind);
         match self.figure {
@@ -188,7 +188,7 @@ impl Threshold {
             Figure::Percentile { percent, kind: LatencyKind::Raw } => {
                 (of(Kind::Raw).is_at_least(percent), false)
             }
-            // The longest of all is among those that were never answered, if there are any.
+            // Any timeout makes the mean a lower bound, just like the maximum.
             Figure::Mean => (of(Kind::Corrected).is_at_least(100.0), false),
             _ => (false, false),
         }
@@ -199,7 +199,7 @@ impl Threshold {
         let counts = self.counts(load)?;
         let seconds: f64 = load.phases.iter().map(|phase| phase.window_seconds).sum();
         let rate = |count: u64| (0.0 < seconds).then(|| count as f64 / seconds);
-        // Which operation an answer in the window belonged to is not known.
+        // Replies within the window are not counted per operation, so an operation's rate uses its total.
         let in_window = |rate: fn(&Phase) -> f64, count: u64| match operation {
             None => (0.0 < seconds).then(|| {
                 load.phases.iter().map(|phase| rate(phase) * phase.window_seconds).sum::<f64>() / seconds
@@ -246,7 +246,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// A failure says most, then what is not known.
+    /// Orders outcomes from worst to best: failed, undecided, passed.
     fn rank(&self) -> u8 {
         match self.passed {
             Some(false) => 0,
@@ -316,7 +316,8 @@ impl CountOf {
 }
 
 impl Relation {
-    /// Whether a figure stands so to its limit; `None` if it may be larger than it seems, and that would matter.
+    /// Whether `figure` satisfies the relation; `None` if it is only a lower bound and the true value could change
+    /// that.
     fn decides(self, figure: f64, is_at_least: bool, limit: f64) -> Option<bool> {
         let holds = self.holds(figure, limit);
         let may_change = is_at_least && (holds != self.holds(f64::INFINITY, limit) || self == Self::Equal);
@@ -335,7 +336,7 @@ impl Relation {
 }
 
 impl Dimension {
-    /// The factor of a unit to the figure's own.
+    /// The factor from `unit` to this dimension's base unit; `None` if the unit does not apply.
     fn factor(self, unit: &str) -> Option<f64> {
         match (self, unit) {
             (Self::Milliseconds, "ns") => Some(1e-6),
@@ -368,14 +369,14 @@ impl Dimension {
     }
 }
 
-/// Reads a statement from left to right and knows where it is.
+/// A threshold parser that tracks its position for error messages.
 struct Reader<'a> {
     text: &'a str,
     at: usize,
 }
 
 impl<'a> Reader<'a> {
-    /// An error about what stands here.
+    /// A syntax error for the text in the byte range `place`.
     fn wrong(&self, place: Range<usize>, what: &str) -> anyhow::Error {
         let found = &self.text[place.clone()];
         let column = self.text[..place.start].chars().count() + 1;
@@ -388,7 +389,7 @@ impl<'a> Reader<'a> {
         self.at += rest.len() - rest.trim_start().len();
     }
 
-    /// All characters from here on that belong to one word.
+    /// Skips spaces, consumes the characters that satisfy `belongs`, and returns their byte range.
     fn take(&mut self, belongs: impl Fn(char) -> bool) -> Range<usize> {
         self.skip_spaces();
         let rest = &self.text[self.at..];
@@ -473,7 +474,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether the commas of a whole number, if there are any, stand between thousands. Elsewhere one stands for a point.
+/// Whether all commas in an integer are thousands separators. Any other is probably meant as a decimal point.
 fn are_thousands(digits: &str) -> bool {
     let Some((first, rest)) = digits.split_once(',') else { return true };
     let is_first = (1..=3).contains(&first.len()) && !first.starts_with('0');

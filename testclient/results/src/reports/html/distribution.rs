@@ -1,8 +1,7 @@
 //! Latency by percentile, with an axis of nines: each step to the right is ten times rarer.
 //!
-//! One drawing for each load with the corrected latencies and the raw ones, since the distance between the two is what
-//! a generator without a schedule would not have seen; and one for each load of a comparison, with a curve for each
-//! result.
+//! Each load has a chart of corrected and raw latency; the gap between them is the delay that coordinated omission
+//! would hide. A comparison has one chart per load, with a curve for each result.
 
 use super::svg::{Area, Panel, Scale};
 use super::{Reading, drawing, figure};
@@ -11,14 +10,14 @@ use crate::result::RunResult;
 use crate::spread::Spread;
 use crate::words;
 
-/// Points of a curve for each nine.
+/// The points plotted per "nine" of the percentile axis, such as from p90 to p99.
 const POINTS_PER_NINE: u32 = 16;
-/// More nines than any run has requests for.
+/// The limit of the percentile axis: seven nines, or one request in ten million.
 const NINES_MAX: f64 = 7.0;
 const WIDTH: f64 = 380.0;
 const HEIGHT: f64 = 270.0;
 
-/// The section; empty without answers.
+/// Renders the percentile charts; empty if no load has latencies.
 pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
     let one = |load: &Load| {
         let latencies = [Kind::Corrected, Kind::Raw].map(|kind| load.latency(None, kind));
@@ -42,7 +41,7 @@ pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> Str
     }
 }
 
-/// The loads that all results have, with a curve for each result.
+/// Renders a percentile chart for each load of the first result that another also has, with one curve per result.
 pub fn overlay(results: &[(String, RunResult)]) -> String {
     let all: Vec<(&str, Vec<Load>)> =
         results.iter().map(|(name, result)| (name.as_str(), digest::loads(result))).collect();
@@ -79,7 +78,7 @@ pub fn overlay(results: &[(String, RunResult)]) -> String {
 
 fn draw(name: &str, curves: &[(&str, &str, &Spread)]) -> String {
     let most = curves.iter().map(|(_, _, latency)| latency.all().0.len()).max().unwrap_or(1);
-    // The rarest request of all is the last that can be placed.
+    // With n samples, percentiles beyond 1 - 1/n cannot be resolved.
     let nines = (most.max(10) as f64).log10().clamp(1.0, NINES_MAX);
     let area = Area { left: 54.0, top: 26.0, right: WIDTH - 14.0, bottom: HEIGHT - 44.0 };
     let x = Scale::linear((0.0, nines), (area.left, area.right));

@@ -1,4 +1,4 @@
-//! The graders' grid beside what the original reached in 2015: a table, and bars.
+//! A table and a bar chart that compare the graders' load grid with the original 2015 server.
 
 use super::svg::{Area, Panel, Scale};
 use super::{drawing, figure, for_both_widths, table};
@@ -9,7 +9,7 @@ use crate::words;
 
 const ROW_HEIGHT: f64 = 34.0;
 
-/// The section; empty without cells.
+/// Renders the grid section; empty if no load is a grid cell.
 pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
     let cells = text::grid_cells(loads);
     if cells.is_empty() {

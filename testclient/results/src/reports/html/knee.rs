@@ -1,6 +1,6 @@
-//! The knee curve: right answers and tail latency against what is offered, with the peak and the overwhelmed point.
+//! The knee chart: goodput and latency against offered load, with the peak and the overload point.
 //!
-//! The dashed diagonal is where everything that is offered is answered well. Hollow points have a caveat.
+//! The dashed diagonal is where goodput equals the offered load. Hollow points have a caveat.
 
 use super::svg::{Area, Panel, Scale};
 use super::{Reading, drawing, escape, figure, for_both_widths};
@@ -8,7 +8,7 @@ use crate::reports::digest::Load;
 use crate::reports::knee::{Knee, Point};
 use crate::words;
 
-/// The section; empty without groups of several rates.
+/// Renders the knee charts; empty if no group has enough rates.
 pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
     let mut html = String::new();
     for knee in Knee::all(loads) {
@@ -25,7 +25,7 @@ fn draw(knee: &Knee, class: &str, width: f64) -> String {
     let most_offered = knee.points.last().map_or(1.0, |point| point.offered) * 1.04;
     let most_good = knee.points.iter().map(|point| point.good_max).fold(0.0, f64::max) * 1.15;
     let (left, right) = (62.0, width - 16.0);
-    // Above it lie the labels of the marks, where no curve runs through them.
+    // The top margin holds the peak and overload labels, so that no curve crosses them.
     let upper = Area { left, top: 64.0, right, bottom: 244.0 };
     let lower = Area { left, top: 290.0, right, bottom: 430.0 };
     let x = Scale::linear((0.0, most_offered), (left, right));
@@ -73,7 +73,7 @@ fn mark(goodput: &mut Panel, latency: &mut Panel, knee: &Knee) {
         let area = goodput.area;
         goodput.line(line, (place, area.top), (place, area.bottom));
         latency.line(line, (place, latency.area.top), (place, latency.area.bottom));
-        // Two lines of labels, so that neighbouring points do not cover one another's; both over the name of the axis.
+        // Each label has its own row above the axis title, so that those of nearby points do not overlap.
         goodput.label(class, (place + 4.0, area.top - row + 9.0), text);
     };
     if let Some((index, _)) = &knee.overwhelmed {

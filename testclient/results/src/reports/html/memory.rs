@@ -11,7 +11,7 @@ const HEIGHT: f64 = 170.0;
 pub struct Trace {
     /// The node.
     pub name: String,
-    /// Seconds and MiB, for each process that it ran as.
+    /// One series of (seconds, MiB) for each start of the node.
     pub processes: Vec<Vec<(f64, f64)>>,
 }
 

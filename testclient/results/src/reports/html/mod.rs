@@ -1,10 +1,10 @@
 //! A result as one file for a browser: the verdict first, then the run over time, then tables and plots (inline SVG), and
 //! the setting.
 //!
-//! The page loads nothing from anywhere, and says so to the browser: its content policy allows only the style sheet and
-//! the script that are in the page, by their digests. Without the script the page is complete; with it, pointing at a
-//! plot reads it off and a click on a name in the legend hides its curve. Everything from a result is escaped.
-//! Deliberately not here: figures that no other report has.
+//! The page loads nothing from anywhere, and its Content Security Policy allows only the style sheet and the script
+//! that are in the page, by their digests. Without the script the page is complete; with it, hovering over a plot shows
+//! its values and a click on a name in the legend hides its curve. Everything from a result is escaped. Deliberately
+//! not here: figures that no other report has.
 
 mod distribution;
 mod grid;
@@ -42,7 +42,7 @@ pub fn page(results: &[(String, RunResult)]) -> String {
     let title = results.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
     let mut body = String::new();
     if 1 < results.len() {
-        // The verdict of each stands here already: a reader may never get to the last one.
+        // The navigation shows each verdict, because a reader may never scroll to the last result.
         let link = |(index, (name, result)): (usize, &(String, RunResult))| {
             let tone = digest::verdict(result).tone;
             let (name, class, word) = (escape(name), class_of(tone), tone.word());
@@ -100,7 +100,7 @@ fn article(name: &str, result: &RunResult) -> String {
     body
 }
 
-/// How a verdict looks.
+/// The CSS class for a result's status.
 fn class_of(tone: digest::Tone) -> &'static str {
     match tone {
         digest::Tone::Good => "good",
@@ -109,7 +109,7 @@ fn class_of(tone: digest::Tone) -> &'static str {
     }
 }
 
-/// Loads with their figures; a word for each caveat stands in the load's own row, and what it means below.
+/// The table of loads. Each row has its caveats' labels, and a list below explains them.
 fn key_table(loads: &[Load]) -> String {
     let notes = digest::notes(&loads.iter().collect::<Vec<_>>());
     let items: String = notes.iter().map(|note| format!("<li>{}</li>", escape(note))).collect();
@@ -194,7 +194,7 @@ fn table(table: &Table, class: &str) -> String {
     for row in rows {
         html += "<tr>";
         for (column, cell) in row.iter().enumerate() {
-            // On a card it has little room, and browsers break no word at a slash by themselves.
+            // Labels are narrow in the card layout, and browsers do not wrap at a slash without a zero-width space.
             let label = escape(&headings[column]).replace('/', "/\u{200b}");
             let tone = match headings[column].as_str() {
                 "verdict" => tone_of(cell),
@@ -211,7 +211,7 @@ fn table(table: &Table, class: &str) -> String {
     html + "</tbody></table></div>"
 }
 
-/// How the verdict of a comparison looks.
+/// The `class` attribute for a verdict cell of a comparison.
 fn tone_of(verdict: &str) -> &'static str {
     match verdict {
         "better" => r#" class="note good""#,
@@ -220,13 +220,13 @@ fn tone_of(verdict: &str) -> &'static str {
     }
 }
 
-/// What must be known to read a figure of these loads, in few words; the table of all loads has said it in full.
+/// Short caveats for a chart's caption. The table of loads explains them in full.
 fn caveats(result: &RunResult, loads: &[&Load]) -> Vec<String> {
     let incomplete = result.incomplete.iter().map(|_| "Incomplete".to_owned());
     incomplete.chain(digest::brief_notes(loads)).collect()
 }
 
-/// A figure with its legend, its drawing, and what must be known to read it.
+/// Renders a `figure` element with a legend of (CSS class, name) pairs, the chart, and its caveats as the caption.
 fn figure(title: &str, legend: &[(&str, &str)], drawing: &str, caveats: &[String]) -> String {
     let mut html = format!("<figure><h3>{}</h3>", escape(title));
     if !legend.is_empty() {
@@ -256,7 +256,7 @@ fn for_both_widths(draw: impl Fn(&str, f64) -> String) -> String {
     draw("full middle-size", 560.0) + &draw("narrow", 400.0)
 }
 
-/// A drawing of this size; `plot` names it for tests.
+/// Wraps `body` in an `svg` element of (width, height) `size`. `plot` identifies it in tests.
 fn drawing(
     plot: &str,
     class: &str,
@@ -281,13 +281,13 @@ fn drawing(
     )
 }
 
-/// What can be read off a drawing at one place from left to right.
+/// The hover text for one x coordinate of a chart.
 struct Reading {
     at: f64,
     text: String,
 }
 
-/// Two or three results held against each other.
+/// Renders the HTML report of a comparison.
 pub fn comparison_page(results: &[(String, RunResult)], comparison: &Comparison, tolerance: f64) -> String {
     let names: Vec<&str> = results.iter().map(|(name, _)| name.as_str()).collect();
     let title = names.join(" / ");

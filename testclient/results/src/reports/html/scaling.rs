@@ -1,7 +1,7 @@
 //! Cost and throughput against the number of servers, with every repeat, their mean and their spread.
 //!
-//! Drawn when loads of one kind were made against at least two numbers of servers and nothing was done to the
-//! servers meanwhile, since a killed server is no smaller cluster.
+//! The charts appear if the same load ran on at least two cluster sizes without injected faults, since a cluster with a
+//! killed server is not equivalent to a smaller one.
 
 use super::svg::{Area, Panel, Scale};
 use super::{Reading, drawing, figure, table};
@@ -13,13 +13,13 @@ use crate::words;
 
 const WIDTH: f64 = 380.0;
 const HEIGHT: f64 = 250.0;
-/// One number of servers: the figure of each repeat.
+/// A metric's value in each repetition at one cluster size.
 struct Step {
     servers: usize,
     figures: Vec<f64>,
 }
 
-/// The section; empty unless the number of servers was varied.
+/// Renders the scaling section; empty unless the number of servers was varied.
 pub fn section(result: &RunResult, loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
     let studies = scaling::studies(result, loads);
     let (mut figures, mut tables) = (String::new(), String::new());
@@ -42,7 +42,7 @@ pub fn scaling_charts(phases: Vec<&Phase>) -> String {
     format!(r#"<div class="many">{}</div>"#, of_one_load(&phases, "", &[]))
 }
 
-/// The figures of one load on several numbers of servers.
+/// One chart per metric for a load that ran on several cluster sizes. `apart` is appended to each title.
 fn of_one_load(phases: &[&Phase], apart: &str, caveats: &[String]) -> String {
     let mut figures = String::new();
     for (title, unit, of) in [
@@ -58,7 +58,7 @@ fn of_one_load(phases: &[&Phase], apart: &str, caveats: &[String]) -> String {
         }),
     ] {
         let steps = steps(phases, of);
-        // Nothing at all is said in the table of what the servers used.
+        // A metric that is always zero gets no chart; the resource usage table already shows it.
         let is_something = steps.iter().flat_map(|step| &step.figures).any(|figure| 0.0 < *figure);
         if 2 <= steps.len() && is_something {
             let title = format!("{title}{apart}");
@@ -90,7 +90,7 @@ fn draw(title: &str, unit: &str, steps: &[Step]) -> String {
     let mut panel = Panel::new(area, x, Scale::linear((0.0, most * 1.1), (area.bottom, area.top)));
     let short = |figure: f64| match figure {
         figure if 10_000.0 <= figure => format!("{:.0}k", figure / 1e3),
-        // Steps of a tenth are no round numbers to the machine.
+        // Rounding hides the floating-point error in multiples of 0.1.
         figure if figure < 10.0 => format!("{}", (figure * 1e3).round() / 1e3),
         figure => words::count(figure as u64),
     };

@@ -1,6 +1,6 @@
-//! The split by server: median and tail of each as a dot and a line, the odd one named.
+//! Per-server charts: each server's median and p99 latency, with outliers named.
 //!
-//! Of a large cluster only the slowest are drawn, and it is said so.
+//! For a large cluster, only the slowest servers are drawn, and the caption says so.
 
 use super::svg::{Area, Panel, Scale};
 use super::{drawing, escape, figure};
@@ -12,7 +12,7 @@ const SERVERS_DRAWN_MAX: usize = 24;
 const WIDTH: f64 = 380.0;
 const ROW_HEIGHT: f64 = 22.0;
 
-/// The section; empty when no load asked several servers.
+/// Renders the per-server section; empty if no load used several servers.
 pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
     let (mut figures, mut sentences) = (String::new(), String::new());
     for load in loads {

@@ -8,42 +8,42 @@ use std::fmt::Write as _;
 
 use super::escape;
 
-/// Room for one character of a label, in units of the drawing.
+/// The approximate width of a label's character, in SVG units.
 const LETTER_WIDTH: f64 = 6.3;
 
-/// From values to places.
+/// Maps data values to SVG coordinates along one axis.
 #[derive(Clone, Copy, Debug)]
 pub struct Scale {
     is_log: bool,
     from: f64,
     to: f64,
-    /// Where `from` lies.
+    /// The coordinate of the value `from`.
     low: f64,
-    /// Where `to` lies.
+    /// The coordinate of the value `to`.
     high: f64,
 }
 
 /// A rectangle of the drawing.
 #[derive(Clone, Copy, Debug)]
 pub struct Area {
-    /// Left end.
+    /// The x coordinate of the left edge.
     pub left: f64,
-    /// Upper end.
+    /// The y coordinate of the top edge.
     pub top: f64,
-    /// Right end.
+    /// The x coordinate of the right edge.
     pub right: f64,
-    /// Lower end.
+    /// The y coordinate of the bottom edge.
     pub bottom: f64,
 }
 
 impl Scale {
-    /// Equal differences are equal distances.
+    /// A linear scale from the range `values` to the coordinates `places`.
     pub fn linear(values: (f64, f64), places: (f64, f64)) -> Self {
         let to = if values.0 < values.1 { values.1 } else { values.0 + 1.0 };
         Self { is_log: false, from: values.0, to, low: places.0, high: places.1 }
     }
 
-    /// Equal ratios are equal distances; whole decades, so that there are ticks.
+    /// A logarithmic scale. The range is widened to whole decades, so that it has ticks.
     pub fn log(values: (f64, f64), places: (f64, f64)) -> Self {
         let low = if values.0.is_finite() && 0.0 < values.0 { values.0 } else { 0.001 };
         let high = if values.1.is_finite() { values.1.max(low) } else { low };
@@ -52,7 +52,7 @@ impl Scale {
         Self { is_log: true, from, to, low: places.0, high: places.1 }
     }
 
-    /// Where a value lies; what is beyond an end lies at it.
+    /// The coordinate of a value, clamped to the ends of the scale.
     pub fn at(&self, value: f64) -> f64 {
         let share = match self.is_log {
             true => (value.max(self.from) / self.from).ln() / (self.to / self.from).ln(),
@@ -66,7 +66,7 @@ impl Scale {
         if self.is_log {
             let decades = (self.to / self.from).log10().round() as i32;
             let step = 1.max(decades / i32::try_from(about).unwrap_or(1).max(1));
-            // A single decade would have but its ends.
+            // With few decades, powers of ten alone would give too few ticks.
             let between: &[f64] = if decades <= 2 { &[1.0, 2.0, 5.0] } else { &[1.0] };
             let of_decade = |decade| between.iter().map(move |times| times * self.from * 10f64.powi(decade));
             let ticks = (0..=decades).step_by(step as usize).flat_map(of_decade);
@@ -79,7 +79,7 @@ impl Scale {
     }
 }
 
-/// One, two or five times a power of ten, at least as large.
+/// Rounds `least` up to 1, 2 or 5 times a power of ten.
 pub fn round_step(least: f64) -> f64 {
     let power = 10f64.powf(least.max(1e-9).log10().floor());
     [1.0, 2.0, 5.0, 10.0]
@@ -92,11 +92,11 @@ pub fn round_step(least: f64) -> f64 {
 /// A rectangle with two scales and what is drawn in it.
 #[derive(Debug)]
 pub struct Panel {
-    /// Where it is.
+    /// The panel's bounds in the SVG.
     pub area: Area,
-    /// From left to right.
+    /// The horizontal scale.
     pub x: Scale,
-    /// From bottom to top.
+    /// The vertical scale.
     pub y: Scale,
     /// The SVG so far.
     pub body: String,
@@ -135,12 +135,12 @@ impl Panel {
         self.text("axis middle", (middle, self.area.bottom + 33.0), name);
     }
 
-    /// The line on which the panel stands.
+    /// Draws the baseline along the panel's bottom edge.
     pub fn base(&mut self) {
         self.line("base", (self.area.left, self.area.bottom), (self.area.right, self.area.bottom));
     }
 
-    /// A curve through places; a `NaN` parts it.
+    /// Draws a line through data points. A non-finite y leaves a gap.
     pub fn curve(&mut self, class: &str, series: &str, points: &[(f64, f64)]) {
         let mut path = String::new();
         for run in points.split(|(_, y)| !y.is_finite()) {
@@ -149,14 +149,14 @@ impl Panel {
                 let _ = write!(path, "{pen}{:.1} {:.1}", self.x.at(x), self.y.at(y));
             }
             if run.len() == 1 {
-                // With its round ends a line of no length is a dot.
+                // With round line caps, a very short segment renders as a dot.
                 path += "h.01";
             }
         }
         let _ = write!(self.body, r#"<path class="{class}" data-series="{}" d="{path}"/>"#, escape(series));
     }
 
-    /// A straight line between places.
+    /// Draws a straight line between two points in SVG coordinates.
     pub fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
         let ((x1, y1), (x2, y2)) = (from, to);
         let _ = write!(
@@ -175,13 +175,13 @@ impl Panel {
         );
     }
 
-    /// Words at a place.
+    /// Draws text at SVG coordinates.
     pub fn text(&mut self, class: &str, at: (f64, f64), text: &str) {
         let (x, y) = at;
         let _ = write!(self.body, r#"<text class="{class}" x="{x:.1}" y="{y:.1}">{}</text>"#, escape(text));
     }
 
-    /// A round mark at values, with words for a reader who points at it.
+    /// Draws a dot at a data point, with `title` as its tooltip.
     pub fn dot(&mut self, class: &str, series: &str, at: (f64, f64), radius: f64, title: &str) {
         let (x, y) = (self.x.at(at.0), self.y.at(at.1));
         let (series, title) = (escape(series), escape(title));
@@ -191,7 +191,7 @@ impl Panel {
         );
     }
 
-    /// Whether words at a place stay inside the drawing to the right; else they are to be flush right.
+    /// Draws text at SVG coordinates, right-aligned if it would otherwise overflow the panel.
     pub fn label(&mut self, class: &str, at: (f64, f64), text: &str) {
         let width = text.chars().count() as f64 * LETTER_WIDTH;
         if at.0 + width < self.area.right + 6.0 {
@@ -202,7 +202,7 @@ impl Panel {
     }
 }
 
-/// How wide words are, roughly.
+/// The approximate width of `text` in SVG units.
 pub fn width_of(text: &str) -> f64 {
     text.chars().count() as f64 * LETTER_WIDTH
 }

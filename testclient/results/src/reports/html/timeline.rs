@@ -1,8 +1,8 @@
-//! Rate and percentiles over the time of the run, with what was done to the servers as bands through both.
+//! Charts of rate and latency over the run's time, with events such as injected faults drawn as bands across both.
 //!
-//! All phases stand one after the other on one axis. A long run has more seconds than a drawing has places; then
-//! several seconds are drawn as one: the mean of rates and medians, the worst of the tails. Drawn twice, for wide and
-//! narrow screens.
+//! All phases share one time axis. If a run has more seconds than the chart can resolve, a point covers several: the
+//! mean of rates and medians, and the maximum of tail latencies. There is one version for wide screens and one for
+//! narrow ones.
 
 use std::fmt::Write as _;
 
@@ -11,15 +11,15 @@ use super::{Reading, drawing, escape, figure};
 use crate::result::{Event, Loop, Phase, RunResult, Second};
 use crate::words;
 
-/// Places of the drawing for one point of a curve.
+/// The horizontal space per point of a curve, in SVG units.
 const POINT_WIDTH: f64 = 2.0;
 const MARK_RADIUS: f64 = 8.0;
 
-/// Less of a second than this has no rate.
+/// A point needs at least this many seconds inside the measurement window to have a rate.
 const INSIDE_MIN: f64 = 0.1;
 
-/// Some seconds of a phase as one point; the place is in seconds of the run. Rates behind the load's end are no
-/// numbers.
+/// One or more seconds of a phase as a chart point. `at` is in seconds of the run, and rates after the window are
+/// `NaN`.
 struct Point {
     at: f64,
     offered: f64,
@@ -32,7 +32,7 @@ struct Point {
     wrong: u64,
 }
 
-/// A drawing's measures.
+/// The dimensions of the wide or the narrow chart.
 struct Layout {
     class: &'static str,
     width: f64,
@@ -41,13 +41,13 @@ struct Layout {
     seconds_per_point: usize,
 }
 
-/// The section; empty for a result without seconds.
+/// Renders the timeline section; empty if the result has no per-second data.
 pub fn section(result: &RunResult, caveats: &[String]) -> String {
     let chart = chart(result, caveats);
     if chart.is_empty() { chart } else { format!("<section><h2>Over time</h2>{chart}</section>") }
 }
 
-/// The figure and the list of events; empty for a result without seconds.
+/// Renders the chart and the list of events; empty if the result has no per-second data.
 pub fn chart(result: &RunResult, caveats: &[String]) -> String {
     let seconds: usize = result.phases.iter().map(|phase| phase.seconds.len()).sum();
     if seconds == 0 {
@@ -149,7 +149,7 @@ fn draw(result: &RunResult, layout: &Layout) -> String {
     }
     rates.base();
     latencies.base();
-    // Marks lie between the numbers of the axis and its name.
+    // Event markers go between the tick labels and the axis title.
     let has_marks = marks(&mut latencies, result, second.bottom + 32.0);
     let height = second.bottom + if has_marks { 62.0 } else { 40.0 };
     latencies.text("axis middle", ((left + right) / 2.0, height - 6.0), "elapsed seconds");
@@ -160,7 +160,7 @@ fn draw(result: &RunResult, layout: &Layout) -> String {
     drawing("timeline", layout.class, (layout.width, height), label, &readings, &body)
 }
 
-/// The seconds of a phase that are drawn. Behind the window a closed loop has only the last answers, a few slow ones.
+/// The seconds of a phase to draw. A closed loop is cut at the end of its window, after which it has only stragglers.
 fn shown(phase: &Phase) -> &[Second] {
     let is_inside = |second: &Second| INSIDE_MIN <= phase.window_seconds - second.at as f64;
     match phase.timing {
@@ -179,7 +179,7 @@ fn area(left: f64, right: f64, top: f64, height: f64) -> Area {
 fn point(phase_at: f64, window: f64, seconds: &[Second]) -> Point {
     let count = seconds.len() as f64;
     let mean = |figure: fn(&Second) -> f64| seconds.iter().map(figure).sum::<f64>() / count;
-    // Behind the window nothing is asked any more, and in its last second for a part of it only.
+    // No requests start after the window, and its last second may be partial.
     let inside = |second: &Second| (window - second.at as f64).clamp(0.0, 1.0);
     let length: f64 = seconds.iter().map(inside).sum();
     let rate = |count: fn(&Second) -> u64| {
@@ -249,7 +249,7 @@ fn tick_seconds(seconds: f64, step: f64) -> String {
     if step < 1.0 { format!("{seconds:.1}") } else { words::count(seconds as u64) }
 }
 
-/// Every other phase lies on a darker ground, so that they are told apart.
+/// Shades every other phase, so that adjacent ones can be told apart.
 fn shade_phases(panel: &mut Panel, result: &RunResult) {
     for phase in result.phases.iter().step_by(2) {
         let ends = [phase.at_seconds, phase.at_seconds + phase.window_seconds].map(|at| panel.x.at(at));
@@ -285,7 +285,7 @@ fn bands(panel: &mut Panel, result: &RunResult) {
     }
 }
 
-/// Numbers under the plot, which the list of events explains; whether there are any.
+/// Draws numbered event markers under the plot, matching the event list. Returns whether there are any.
 fn marks(panel: &mut Panel, result: &RunResult, at: f64) -> bool {
     let mut free_from = f64::NEG_INFINITY;
     for (index, event) in result.events.iter().enumerate() {
@@ -294,7 +294,7 @@ fn marks(panel: &mut Panel, result: &RunResult, at: f64) -> bool {
             panel.rectangle("band", Area { left: ends[0], right: ends[1], top: at - 5.0, bottom: at + 5.0 });
         }
         panel.line("band-edge", (ends[0], panel.area.bottom + 19.0), (ends[0], at));
-        // Two events in one moment stand side by side.
+        // Markers of nearly simultaneous events are shifted right, so that they do not overlap.
         let place = ends[0].max(free_from);
         free_from = place + 2.0 * MARK_RADIUS + 1.0;
         let title = escape(&format!("{} {}", event.kind, event.servers.join(", ")));
