@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// The pause between probes.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Servers count as drained at up to this multiple of their idle latency, plus [`ALLOWANCE_MS`].
-const TIMES_NORMAL: f64 = 2.0;
+const IDLE_LATENCY_FACTOR: f64 = 2.0;
 /// Extra probe latency that is tolerated as noise.
 const ALLOWANCE_MS: f64 = 5.0;
 
@@ -50,7 +50,7 @@ impl Calm {
         let began = Instant::now();
         while began.elapsed() < LIMIT && !stop.is_set() {
             let (answered, slowest_ms) = probe(&self.servers, self.format)?;
-            let is_calm = slowest_ms <= TIMES_NORMAL * self.normal_ms + ALLOWANCE_MS;
+            let is_calm = slowest_ms <= IDLE_LATENCY_FACTOR * self.normal_ms + ALLOWANCE_MS;
             if is_calm && answered.len() == self.servers.len() {
                 break;
             }

@@ -17,7 +17,7 @@ use violet_client::{Format, Key, Status};
 
 use crate::batch;
 use crate::load::phase::{Ran, run_threads};
-use crate::load::{Ask, Call, Conduct, End, Observer, Pace, Verdict, Workload};
+use crate::load::{Ask, Call, EngineConfig, End, Observer, Pace, Verdict, Workload};
 use crate::names::KeyNames;
 use crate::routes::Routes;
 use crate::tally::TallyRecord;
@@ -319,9 +319,9 @@ pub fn run_cell(plan: &GridPlan, cell: Cell, observer: Observer<'_>) -> Result<C
     let clients = |thread: usize| cell.clients / threads + usize::from(thread < cell.clients % threads);
     let mut loops: Vec<_> =
         (0..threads).map(|thread| PutGetLoop::new(plan, cell, thread, clients(thread), routes)).collect();
-    let conducts: Vec<Conduct> =
-        (0..threads).map(|thread| conduct(plan, cell, clients(thread), thread)).collect();
-    let ran = run_threads(&conducts, &mut loops, observer);
+    let configs: Vec<EngineConfig> =
+        (0..threads).map(|thread| engine_config(plan, cell, clients(thread), thread)).collect();
+    let ran = run_threads(&configs, &mut loops, observer);
     let ran = ran.with_context(|| format!("cannot run {}", cell.name()))?;
     let left = if plan.removes_keys { remove_written(plan, &loops)? } else { 0 };
     let mut values = ValueFaults::default();
@@ -338,8 +338,8 @@ fn remove_written(plan: &GridPlan, loops: &[PutGetLoop<'_>]) -> Result<usize> {
     batch::remove(&plan.servers, plan.format, &plan.waits, written.map(|number| plan.names.key(number)))
 }
 
-fn conduct(plan: &GridPlan, cell: Cell, clients: usize, thread: usize) -> Conduct {
-    Conduct {
+fn engine_config(plan: &GridPlan, cell: Cell, clients: usize, thread: usize) -> EngineConfig {
+    EngineConfig {
         servers: plan.servers.clone(),
         others: Vec::new(),
         format: plan.format,

@@ -18,7 +18,7 @@ use violet_cli_support::process::{self, Status};
 pub use rustix::process::Signal;
 
 /// The polling interval while waiting for a process to exit.
-const END_LOOK: Duration = Duration::from_millis(20);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The length of each paused and each running period of a [`HalfStopped`] process.
 const HALF_PERIOD: Duration = Duration::from_millis(10);
 
@@ -242,7 +242,7 @@ pub fn await_end(pid: i32, limit: Duration) -> bool {
         if limit < since.elapsed() {
             return false;
         }
-        thread::sleep(END_LOOK);
+        thread::sleep(EXIT_POLL_INTERVAL);
     }
     true
 }

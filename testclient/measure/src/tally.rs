@@ -45,7 +45,7 @@ impl Kind {
 
 /// The statistics of one operation type.
 #[derive(Clone, Debug, Default)]
-pub struct OfOperation {
+pub struct OperationStats {
     /// Request counts by outcome.
     pub counts: Counts,
     /// Answers by status.
@@ -62,7 +62,7 @@ pub struct OfOperation {
 
 /// The statistics of the requests sent to one server, whichever server replied.
 #[derive(Clone, Debug, Default)]
-pub struct OfServer {
+pub struct ServerStats {
     /// Request counts by outcome.
     pub counts: Counts,
     /// The time from each request's scheduled start to its reply or final timeout.
@@ -73,9 +73,9 @@ pub struct OfServer {
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// Statistics indexed by [`Kind`]; `None` for an operation that was never sent.
-    pub operations: [Option<Box<OfOperation>>; 4],
+    pub operations: [Option<Box<OperationStats>>; 4],
     /// Statistics indexed by server.
-    pub servers: Vec<OfServer>,
+    pub servers: Vec<ServerStats>,
     /// Counts that belong to no operation: skipped requests, and datagrams that match no in-flight request.
     pub loose: Counts,
     /// The requests that were skipped because the generator thread fell behind schedule.
@@ -119,11 +119,11 @@ pub struct Tally {
 impl Tally {
     /// Creates empty statistics for `servers` servers.
     pub fn new(servers: usize) -> Self {
-        Self { servers: vec![OfServer::default(); servers], ..Self::default() }
+        Self { servers: vec![ServerStats::default(); servers], ..Self::default() }
     }
 
     /// The statistics of an operation type, created on first use.
-    pub fn of(&mut self, kind: Kind) -> &mut OfOperation {
+    pub fn of(&mut self, kind: Kind) -> &mut OperationStats {
         self.operations[kind as usize].get_or_insert_default()
     }
 
@@ -139,7 +139,7 @@ impl Tally {
             own.last_try.add(&other.last_try);
             own.unanswered.add(&other.unanswered);
         }
-        self.servers.resize_with(self.servers.len().max(other.servers.len()), OfServer::default);
+        self.servers.resize_with(self.servers.len().max(other.servers.len()), ServerStats::default);
         for (own, other) in self.servers.iter_mut().zip(&other.servers) {
             own.counts.add(&other.counts);
             own.latency.add(&other.latency);
@@ -166,7 +166,7 @@ impl Tally {
         self.receive_buffer_bytes = granted.into_iter().flatten().min();
     }
 
-    fn asked(&self) -> impl Iterator<Item = (Kind, &OfOperation)> {
+    fn asked(&self) -> impl Iterator<Item = (Kind, &OperationStats)> {
         let pairs = Kind::ALL.into_iter().zip(&self.operations);
         pairs.filter_map(|(kind, operation)| operation.as_deref().map(|operation| (kind, operation)))
     }
@@ -186,7 +186,7 @@ impl Tally {
     }
 
     /// Merges the histogram that `of` selects across all operations.
-    pub fn latency(&self, of: impl Fn(&OfOperation) -> &Latency) -> Latency {
+    pub fn latency(&self, of: impl Fn(&OperationStats) -> &Latency) -> Latency {
         let mut sum = Latency::new();
         self.asked().for_each(|(_, operation)| sum.add(of(operation)));
         sum
@@ -202,7 +202,7 @@ impl Tally {
 
     /// The per-operation statistics in the result file's format.
     pub fn result_operations(&self, format: Format) -> BTreeMap<String, Operation> {
-        let of = |operation: &OfOperation| Operation {
+        let of = |operation: &OperationStats| Operation {
             counts: operation.counts,
             codes: operation.statuses.iter().map(|(status, &count)| (status.code(format), count)).collect(),
             corrected: Packed::from(&operation.corrected),
@@ -228,7 +228,7 @@ impl Tally {
 
     /// The per-server statistics in the result file's format.
     pub fn result_servers(&self, servers: &[std::net::SocketAddr]) -> Vec<ServerShare> {
-        let share = |(server, of): (&std::net::SocketAddr, &OfServer)| ServerShare {
+        let share = |(server, of): (&std::net::SocketAddr, &ServerStats)| ServerShare {
             server: server.to_string(),
             counts: of.counts,
             latency: Packed::from(&of.latency),

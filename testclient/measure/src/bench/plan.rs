@@ -246,7 +246,7 @@ pub fn window(value_bytes: usize, is_small: bool) -> usize {
 
 impl Cell {
     /// Whether this cell measures the saturation throughput on which its server's open loops are based.
-    pub fn tells_rate(&self) -> bool {
+    pub fn measures_saturation(&self) -> bool {
         let needs_small_window = self.target == Target::MEMCACHED;
         self.group == Group::Saturation || (self.group == Group::SmallWindow && needs_small_window)
     }
@@ -374,7 +374,7 @@ impl Choice {
     /// that measure saturation throughput.
     pub fn cells(&self, value_bytes: usize, is_present: impl Fn(Subject) -> bool) -> Vec<Cell> {
         let needs_rate = self.groups.iter().any(|group| group.needs_rate());
-        let is_chosen = |cell: &Cell| self.groups.contains(&cell.group) || (needs_rate && cell.tells_rate());
+        let is_chosen = |cell: &Cell| self.groups.contains(&cell.group) || (needs_rate && cell.measures_saturation());
         let cells = block(value_bytes).into_iter();
         cells.filter(|cell| is_chosen(cell) && is_present(cell.target.subject)).collect()
     }
@@ -414,7 +414,7 @@ mod tests {
         let cells = choice.cells(100, |_| true);
         assert!(without.len() < cells.len());
         for cell in cells.iter().filter(|cell| cell.group == Group::Overload) {
-            assert!(cells.iter().any(|other| other.tells_rate() && other.target == cell.target));
+            assert!(cells.iter().any(|other| other.measures_saturation() && other.target == cell.target));
         }
         assert!(Choice::parse(&["unloaded".to_owned()], &[]).unwrap().cells(8, |_| true).is_empty());
     }

@@ -173,7 +173,7 @@ impl Runner {
             let rate = Estimate::of(rates).map(|rate| rate.median);
             let sample =
                 self.bench.sample(find(&servers, cell.target.subject), cell, round as usize, rate)?;
-            rates.extend(cell.tells_rate().then_some(sample.answered_per_second));
+            rates.extend(cell.measures_saturation().then_some(sample.answered_per_second));
             Ok([sample])
         })?;
         self.samples.extend(samples);

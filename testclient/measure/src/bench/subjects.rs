@@ -102,7 +102,7 @@ impl Subject {
     }
 
     /// The UDP protocol of the readiness probe; `None` for a TCP server.
-    fn first_dialect(self) -> Option<Dialect> {
+    fn probe_dialect(self) -> Option<Dialect> {
         match self {
             Self::Echo | Self::EchoSingle => Some(Dialect::Echo),
             Self::VioletSingle | Self::Violet | Self::VioletFour | Self::VioletDisk => Some(Dialect::Raw),
@@ -267,7 +267,7 @@ impl Running {
     }
 
     fn answers(&self) -> bool {
-        let asked = match self.subject.first_dialect() {
+        let asked = match self.subject.probe_dialect() {
             Some(dialect) => self.answers_datagram(dialect),
             None => self.answers_connection(),
         };
@@ -298,7 +298,7 @@ impl Running {
 }
 
 fn check_port(subject: Subject, address: SocketAddr) -> Result<()> {
-    let taken = match subject.first_dialect() {
+    let taken = match subject.probe_dialect() {
         Some(_) => UdpSocket::bind(address).map(|_| ()),
         None => TcpListener::bind(address).map(|_| ()),
     };

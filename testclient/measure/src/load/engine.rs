@@ -28,12 +28,12 @@ use violet_client::{Format, MessageId, Operation, Request, Response, Status, Val
 use super::deadlines::{Deadlines, Waiting};
 use super::ids::Ids;
 use super::ports::{BATCH, Leaving, Ports};
-use super::punctual::{ProcessorTime, be_punctual};
+use super::punctual::{ProcessorTime, minimize_timer_slack};
 use super::sent_batches::SentBatches;
 use super::sessions::{IdKind, Sessions};
-use super::sheet::{SHEET, Sheet};
+use super::sheet::{REPORT_INTERVAL, Sheet};
 use super::slot::{Fate, Slot, State};
-use super::{Ask, Conduct, End, NEVER, Nanos, Pace, Plan, Signals, Workload, nanos};
+use super::{Ask, EngineConfig, End, NEVER, Nanos, Pace, Plan, Signals, Workload, nanos};
 use crate::raw_datagram;
 use crate::tally::{Kind, Tally};
 use crate::values::Random;
@@ -51,13 +51,13 @@ const SPIN: Nanos = 50_000;
 /// The thread busy-waits for a request only if the mean interval between requests is at least this long.
 const SPIN_GAP_MIN: Nanos = 10 * SPIN;
 /// The number of recent requests whose outcome is kept to classify extra replies: a few seconds at the highest rates.
-const FATES: usize = 1 << 20;
+const OUTCOMES_KEPT: usize = 1 << 20;
 
 struct Engine<'a> {
-    conduct: &'a Conduct,
+    config: &'a EngineConfig,
     workload: &'a mut dyn Workload,
     signals: &'a Signals,
-    hand_in: &'a mut dyn FnMut(Sheet),
+    submit_stats: &'a mut dyn FnMut(Sheet),
     started: Instant,
     /// The start of the measurement window, which ends at `closes`. Requests that are due earlier are not counted.
     counts_from: Nanos,
@@ -101,61 +101,61 @@ struct Engine<'a> {
 /// # Errors
 /// If a socket cannot be opened or polled.
 pub fn run(plan: &Plan, workload: &mut dyn Workload, signals: &Signals) -> io::Result<Tally> {
-    conduct(&plan.into(), workload, signals, &mut |_| {})
+    run_engine(&plan.into(), workload, signals, &mut |_| {})
 }
 
-/// Runs an open or closed loop to its end. After the warm-up, `hand_in` receives statistics four times a second.
+/// Runs an open or closed loop to its end. After the warm-up, `submit_stats` receives statistics four times a second.
 ///
 /// # Errors
 /// If a socket cannot be opened or polled.
-pub(super) fn conduct(
-    conduct: &Conduct,
+pub(super) fn run_engine(
+    config: &EngineConfig,
     workload: &mut dyn Workload,
     signals: &Signals,
-    hand_in: &mut dyn FnMut(Sheet),
+    submit_stats: &mut dyn FnMut(Sheet),
 ) -> io::Result<Tally> {
-    let sockets = match &conduct.pace {
+    let sockets = match &config.pace {
         Pace::Closed { clients, .. } => clients.div_ceil(SOCKET_CLIENTS_MAX).clamp(1, SOCKETS_MAX),
-        Pace::Open { .. } => conduct.plain_sockets.unwrap_or(SOCKETS_OPEN),
+        Pace::Open { .. } => config.plain_sockets.unwrap_or(SOCKETS_OPEN),
     };
-    let mut ports = Ports::open(sockets, &conduct.servers, conduct.reply_bytes_max)?;
-    if conduct.plain_sockets.is_some() {
+    let mut ports = Ports::open(sockets, &config.servers, config.reply_bytes_max)?;
+    if config.plain_sockets.is_some() {
         ports.disable_gso();
     }
-    let mut tally = Tally { threads: 1, batch: conduct.batch, ..Tally::new(conduct.servers.len()) };
+    let mut tally = Tally { threads: 1, batch: config.batch, ..Tally::new(config.servers.len()) };
     tally.receive_buffer_bytes = Some(ports.receive_buffer_bytes());
-    let counts_from = nanos(conduct.warm_up);
-    be_punctual();
+    let counts_from = nanos(config.warm_up);
+    minimize_timer_slack();
     let engine = Engine {
-        conduct,
+        config,
         workload,
         signals,
-        hand_in,
+        submit_stats,
         started: Instant::now(),
         counts_from,
-        closes: conduct.window.map_or(NEVER, |window| counts_from.saturating_add(nanos(window))),
+        closes: config.window.map_or(NEVER, |window| counts_from.saturating_add(nanos(window))),
         is_open: true,
-        pace: conduct.pace.clone(),
+        pace: config.pace.clone(),
         slots: Vec::new(),
         free: Vec::new(),
         in_flight: 0,
         active: 0,
-        deadlines: Deadlines::new(conduct.waits.iter().map(|&wait| nanos(wait))),
+        deadlines: Deadlines::new(config.waits.iter().map(|&wait| nanos(wait))),
         resting: VecDeque::new(),
         paused: BinaryHeap::new(),
         leaving: vec![Vec::with_capacity(BATCH); ports.count()],
         next_port: 0,
-        sent_batches: (1 < conduct.batch).then(|| Box::new(SentBatches::new(conduct.batch))),
+        sent_batches: (1 < config.batch).then(|| Box::new(SentBatches::new(config.batch))),
         // Enough to fill one datagram per server, but no more datagrams than one send call takes.
-        starts_max: (conduct.batch * conduct.servers.len()).clamp(BATCH, BATCH * conduct.batch),
+        starts_max: (config.batch * config.servers.len()).clamp(BATCH, BATCH * config.batch),
         next_number: 0,
-        fates: vec![Fate::Open; FATES],
+        fates: vec![Fate::Open; OUTCOMES_KEPT],
         ids: Ids::new(RandomState::new().hash_one(0)),
-        sessions: (conduct.ids == IdKind::Session).then(|| Sessions::new(RandomState::new().hash_one(0))),
-        random: Random::new(conduct.seed),
+        sessions: (config.ids == IdKind::Session).then(|| Sessions::new(RandomState::new().hash_one(0))),
+        random: Random::new(config.seed),
         value: Vec::new(),
         sheet: Sheet::new(0),
-        sheet_ends: counts_from + SHEET,
+        sheet_ends: counts_from + REPORT_INTERVAL,
         tally,
         strays: Counts::default(),
         processor: ProcessorTime::default(),
@@ -168,7 +168,7 @@ impl Engine<'_> {
         self.begin(ports);
         let mut now = self.now();
         while 0 < self.in_flight || self.has_more() {
-            self.turn_page(now);
+            self.report_if_due(now);
             let received = self.receive(ports)?;
             let on_time = self.on_time(now, ports);
             let started = self.start_due(ports);
@@ -182,9 +182,9 @@ impl Engine<'_> {
             }
         }
         self.close(now);
-        self.judge_strays();
+        self.attribute_strays();
         if 0 < self.sheet.answered + self.sheet.timed_out + self.sheet.offered {
-            self.hand_in_sheet();
+            self.submit_sheet();
         }
         Ok(self.tally)
     }
@@ -229,11 +229,11 @@ impl Engine<'_> {
             count += received;
             // One clock reading serves the whole batch, since all its datagrams have already arrived.
             let now = self.now();
-            self.turn_page(now);
+            self.report_if_due(now);
             for (datagram, from) in ports.datagrams() {
                 match self.sent_batches {
                     None => self.on_datagram(datagram, from, now),
-                    Some(_) => self.on_joined(datagram, from, now),
+                    Some(_) => self.on_batch_reply(datagram, from, now),
                 }
             }
             self.flush(ports);
@@ -308,8 +308,8 @@ impl Engine<'_> {
                 self.skip(due);
                 continue;
             }
-            let datagram = self.next_number as usize / self.conduct.batch;
-            let port = self.conduct.plain_sockets.map_or(port, |sockets| datagram % sockets);
+            let datagram = self.next_number as usize / self.config.batch;
+            let port = self.config.plain_sockets.map_or(port, |sockets| datagram % sockets);
             let slot = self.free.pop().unwrap_or_else(|| {
                 self.slots.push(Slot::new(port));
                 self.slots.len() as u32 - 1
@@ -345,12 +345,12 @@ impl Engine<'_> {
             Ask::Get { key } => Operation::Get { key },
             Ask::Remove { key } => Operation::Remove { key },
             Ask::Wipeout => Operation::Wipeout,
-            Ask::IsAlive => match self.conduct.format {
+            Ask::IsAlive => match self.config.format {
                 Format::Raw => Operation::Unknown(99),
                 Format::Protobuf => Operation::IsAlive,
             },
         };
-        let format = self.conduct.format;
+        let format = self.config.format;
         let slot = &mut self.slots[index];
         slot.server = call.server as u32;
         slot.command = operation.command();
@@ -382,9 +382,9 @@ impl Engine<'_> {
             return;
         }
         let id = self.next_id(index);
-        raw_datagram::replace_id(self.conduct.format, id, &mut self.slots[index].datagram);
-        if self.conduct.redraw_server {
-            self.slots[index].server = self.random.below(self.conduct.servers.len()) as u32;
+        raw_datagram::replace_id(self.config.format, id, &mut self.slots[index].datagram);
+        if self.config.redraw_server {
+            self.slots[index].server = self.random.below(self.config.servers.len()) as u32;
         }
         self.enter(index, now);
     }
@@ -398,7 +398,7 @@ impl Engine<'_> {
         slot.due = due;
         slot.is_counted = self.counts_from <= due;
         slot.first_sent = NEVER;
-        self.fates[slot.number as usize % FATES] = Fate::Open;
+        self.fates[slot.number as usize % OUTCOMES_KEPT] = Fate::Open;
         self.next_number += 1;
         self.in_flight += 1;
         self.leaving[slot.port as usize].push((index as u32, slot.number));
@@ -442,7 +442,7 @@ impl Engine<'_> {
     /// Sends the requests queued for one socket.
     fn flush_port(&mut self, port: usize, ports: &mut Ports) {
         if self.sent_batches.is_some() {
-            return self.flush_joined(port, ports);
+            return self.flush_batched(port, ports);
         }
         let mut leaving = std::mem::take(&mut self.leaving[port]);
         for chunk in leaving.chunks(BATCH) {
@@ -618,7 +618,7 @@ mod tests {
     #[test]
     fn what_fell_due_while_the_thread_stood_still_is_skipped_and_not_forgotten() {
         let silent = StdSocket::bind("127.0.0.1:0").unwrap();
-        let conduct = Conduct {
+        let config = EngineConfig {
             servers: vec![silent.local_addr().unwrap()],
             others: Vec::new(),
             format: Format::Raw,
@@ -637,7 +637,7 @@ mod tests {
             seed: 0,
             reply_bytes_max: 1_000,
         };
-        let tally = super::conduct(&conduct, &mut Sleeps(false), &Signals::default(), &mut |_| {}).unwrap();
+        let tally = super::run_engine(&config, &mut Sleeps(false), &Signals::default(), &mut |_| {}).unwrap();
         let counts = tally.counts();
         assert!(counts.is_balanced(), "{counts:?}");
         assert_eq!((counts.offered, counts.skipped), (200, tally.skipped_late));
@@ -707,8 +707,8 @@ mod tests {
         reply
     }
 
-    fn one_request_to(server: SocketAddr) -> Conduct {
-        Conduct {
+    fn one_request_to(server: SocketAddr) -> EngineConfig {
+        EngineConfig {
             servers: vec![server],
             others: Vec::new(),
             format: Format::Raw,
@@ -733,7 +733,7 @@ mod tests {
             let [asked, other] = [(), ()].map(|()| StdSocket::bind("127.0.0.1:0").unwrap());
             // One is awaited in vain.
             let waits = vec![Duration::from_secs(if is_answered { 5 } else { 1 })];
-            let conduct = Conduct { waits, ..one_request_to(asked.local_addr().unwrap()) };
+            let config = EngineConfig { waits, ..one_request_to(asked.local_addr().unwrap()) };
             let serving = thread::spawn(move || {
                 let mut buffer = vec![0; 2_000];
                 let (bytes, client) = uninterrupted(|| asked.recv_from(&mut buffer)).unwrap();
@@ -745,7 +745,7 @@ mod tests {
                 }
             });
             let mut workload = Gets { left: 1, statuses: Vec::new() };
-            let tally = super::conduct(&conduct, &mut workload, &Signals::default(), &mut |_| {}).unwrap();
+            let tally = super::run_engine(&config, &mut workload, &Signals::default(), &mut |_| {}).unwrap();
             serving.join().unwrap();
             let Counts { answered, foreign, undecodable, .. } = tally.counts();
             // Servers that never answer might mean these.
@@ -767,9 +767,9 @@ mod tests {
             }
         });
         for (others, strange) in [(vec![other], 0), (Vec::new(), 1)] {
-            let conduct = Conduct { others, ..one_request_to(address) };
+            let config = EngineConfig { others, ..one_request_to(address) };
             let mut workload = Gets { left: 1, statuses: Vec::new() };
-            let tally = super::conduct(&conduct, &mut workload, &Signals::default(), &mut |_| {}).unwrap();
+            let tally = super::run_engine(&config, &mut workload, &Signals::default(), &mut |_| {}).unwrap();
             assert_eq!((tally.counts().answered, tally.elsewhere), (1, strange));
         }
         serving.join().unwrap();

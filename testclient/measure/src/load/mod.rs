@@ -33,7 +33,7 @@ use violet_client::{Key, Response, Status};
 
 pub use engine::run;
 pub use phase::{Observer, PhaseProgress, run_phase};
-pub use plan::{Conduct, Pace, PhasePlan, Plan, Work, course_policy, waits};
+pub use plan::{EngineConfig, Pace, PhasePlan, Plan, Work, course_policy, waits};
 pub use sessions::{IdKind, Sessions};
 
 /// The size requested for each socket's receive buffer. The kernel may grant less.

@@ -25,7 +25,7 @@ use violet_client::wire::batch;
 
 use super::by_start::ByStart;
 use super::engine;
-use super::plan::{Conduct, Pace, PhasePlan};
+use super::plan::{EngineConfig, Pace, PhasePlan};
 use super::schedule::Schedule;
 use super::sheet::{QUARTERS, Sheet};
 use super::{Signals, Workload};
@@ -119,8 +119,8 @@ pub fn run_phase_counted(
             plan.name
         );
     }
-    let conducts: Vec<Conduct> = (0..threads)
-        .map(|thread| Conduct {
+    let configs: Vec<EngineConfig> = (0..threads)
+        .map(|thread| EngineConfig {
             servers: target.servers.clone(),
             others: target.others.clone(),
             format: target.format,
@@ -147,7 +147,7 @@ pub fn run_phase_counted(
         })
         .collect();
     let at_seconds = run_started.elapsed().as_secs_f64() + plan.warm_up;
-    let ran = run_threads(&conducts, &mut loads, observer)
+    let ran = run_threads(&configs, &mut loads, observer)
         .with_context(|| format!("{}: cannot generate load", plan.name))?;
     let mut phase = ran.phase(&plan.name, plan.group(), timing, at_seconds, &target.servers, target.format);
     phase.ends_with_keys = window.is_none();
@@ -172,34 +172,34 @@ pub struct Ran {
 /// # Errors
 /// If a socket cannot be opened or polled.
 pub fn run_threads<W: Workload + Send>(
-    conducts: &[Conduct],
+    configs: &[EngineConfig],
     workloads: &mut [W],
     observer: Observer<'_>,
 ) -> io::Result<Ran> {
-    assert_eq!(conducts.len(), workloads.len(), "each thread has its conduct and its workload");
-    let signals: Vec<Signals> = conducts.iter().map(|_| Signals::default()).collect();
+    assert_eq!(configs.len(), workloads.len(), "each thread has its conduct and its workload");
+    let signals: Vec<Signals> = configs.iter().map(|_| Signals::default()).collect();
     let started = Instant::now();
     let processor_before = machine::processor_seconds();
     let mut tally = Tally::default();
-    let mut book = Book::new(conducts.len());
+    let mut book = Book::new(configs.len());
     thread::scope(|scope| {
         let (send, receive) = mpsc::channel();
-        let threads: Vec<_> = conducts
+        let threads: Vec<_> = configs
             .iter()
             .zip(workloads.iter_mut())
             .zip(&signals)
             .enumerate()
-            .map(|(thread, ((conduct, workload), signals))| {
+            .map(|(thread, ((config, workload), signals))| {
                 let send = send.clone();
                 scope.spawn(move || {
                     // The receiver outlives all senders.
-                    let mut hand_in = |sheet| drop(send.send((thread, sheet)));
-                    engine::conduct(conduct, workload, signals, &mut hand_in)
+                    let mut submit_stats = |sheet| drop(send.send((thread, sheet)));
+                    engine::run_engine(config, workload, signals, &mut submit_stats)
                 })
             })
             .collect();
         drop(send);
-        watch(&conducts[0], started, &receive, &mut book, &signals, observer);
+        watch(&configs[0], started, &receive, &mut book, &signals, observer);
         for thread in threads {
             tally.add(&thread.join().expect("an engine that panicked has said why")?);
         }
@@ -213,7 +213,7 @@ pub fn run_threads<W: Workload + Send>(
 
 /// Collects the threads' statistics and reports progress to `observer` until all threads have ended.
 fn watch(
-    conduct: &Conduct,
+    config: &EngineConfig,
     started: Instant,
     sheets: &Receiver<(usize, Sheet)>,
     book: &mut Book,
@@ -227,8 +227,8 @@ fn watch(
             Ok((thread, sheet)) => book.add(thread, sheet),
             Err(RecvTimeoutError::Timeout) => {
                 shown = Instant::now();
-                let at_seconds = started.elapsed().as_secs_f64() - conduct.warm_up.as_secs_f64();
-                let left = conduct.window.map(|window| (window.as_secs_f64() - at_seconds).max(0.0));
+                let at_seconds = started.elapsed().as_secs_f64() - config.warm_up.as_secs_f64();
+                let left = config.window.map(|window| (window.as_secs_f64() - at_seconds).max(0.0));
                 if observer(&book.progress(at_seconds, left)).is_break() {
                     signals.iter().for_each(|signals| signals.stop.store(true, Ordering::Relaxed));
                 }

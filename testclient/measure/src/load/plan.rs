@@ -1,4 +1,4 @@
-//! Load settings: [`PhasePlan`] for plan files, [`Plan`] for callers with their own workload, and [`Conduct`] for one
+//! Load settings: [`PhasePlan`] for plan files, [`Plan`] for callers with their own workload, and [`EngineConfig`] for one
 //! generator thread.
 
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use violet_results::result::{Arrivals, Loop};
 /// The most logical clients or in-flight requests of one load. This many fit into request IDs and memory.
 pub const IN_FLIGHT_MAX: usize = 1 << 20;
 /// The default limit on an open loop's in-flight requests.
-pub const IN_FLIGHT_USUAL: usize = 1 << 16;
+pub const IN_FLIGHT_DEFAULT: usize = 1 << 16;
 /// A higher rate, in requests per second, is rejected as a probable typo.
 const RATE_MAX: f64 = 1e7;
 
@@ -77,7 +77,7 @@ impl Default for PhasePlan {
             key_order: KeyOrder::Uniform,
             route: Route::Random,
             waits_ms: vec![100, 200, 400, 800],
-            in_flight_max: IN_FLIGHT_USUAL,
+            in_flight_max: IN_FLIGHT_DEFAULT,
             overload_restarts: 0,
             batch: 1,
             ids: IdKind::Course,
@@ -228,7 +228,7 @@ pub enum Pace {
 
 /// The settings of one generator thread.
 #[derive(Clone, Debug)]
-pub struct Conduct {
+pub struct EngineConfig {
     /// The servers, indexed by `Call::server`.
     pub servers: Vec<SocketAddr>,
     /// Other servers that may answer as well.
@@ -260,7 +260,7 @@ pub struct Conduct {
     pub reply_bytes_max: usize,
 }
 
-impl From<&Plan> for Conduct {
+impl From<&Plan> for EngineConfig {
     fn from(plan: &Plan) -> Self {
         Self {
             servers: plan.servers.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Nanos;
 
 /// Sets this thread's timer slack to 1 ns on Linux.
-pub fn be_punctual() {
+pub fn minimize_timer_slack() {
     #[cfg(target_os = "linux")]
     if let Some(slack) = std::num::NonZeroU64::new(1) {
         // On failure, the thread wakes tens of microseconds later, which shows in the reported send delay.

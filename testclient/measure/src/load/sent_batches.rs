@@ -24,7 +24,7 @@ const KNOWN: usize = 1 << 17;
 const MARK: usize = 1 << 31;
 
 /// A request's slot index and sequence number.
-pub type Passenger = (u32, u64);
+pub type RequestRef = (u32, u64);
 
 /// The requests sent in one datagram, as a range of positions in the history of all batched requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct SentBatches {
     /// The most requests per batch.
     size: usize,
     /// A ring buffer of the last [`KNOWN`] requests, indexed by position.
-    passengers: Vec<Passenger>,
+    request_refs: Vec<RequestRef>,
     /// The next position to assign.
     next: u64,
     /// For each slot, the batch in which its request was last sent.
@@ -71,7 +71,7 @@ impl SentBatches {
     pub fn new(size: usize) -> Self {
         Self {
             size,
-            passengers: vec![(0, u64::MAX); KNOWN],
+            request_refs: vec![(0, u64::MAX); KNOWN],
             next: 0,
             latest: Vec::new(),
             ready: vec![(Vec::new(), 0); BATCH],
@@ -80,13 +80,13 @@ impl SentBatches {
     }
 
     /// The request at a position, unless its entry has been overwritten.
-    pub fn passenger(&self, place: u64) -> Option<Passenger> {
+    pub fn request_ref(&self, place: u64) -> Option<RequestRef> {
         let is_known = place < self.next && self.next - place <= KNOWN as u64;
-        is_known.then(|| self.passengers[place as usize % KNOWN])
+        is_known.then(|| self.request_refs[place as usize % KNOWN])
     }
 
     /// Sorts requests by server, previous batch and age, so that a batch's requests are adjacent. Removes duplicates.
-    pub fn sort(&mut self, slots: &[Slot], leaving: &mut Vec<Passenger>) {
+    pub fn sort(&mut self, slots: &[Slot], leaving: &mut Vec<RequestRef>) {
         self.latest.resize(slots.len(), SentBatch::NONE);
         leaving.sort_unstable_by_key(|&(slot, number)| {
             let (server, sent_batch) = self.way(slots, slot);
@@ -103,7 +103,7 @@ impl SentBatches {
     }
 
     /// Encodes sorted requests into at most [`BATCH`] datagrams. Returns the number of requests consumed.
-    pub fn pack(&mut self, slots: &[Slot], leaving: &[Passenger], format: Format, ids: &Ids) -> usize {
+    pub fn pack(&mut self, slots: &[Slot], leaving: &[RequestRef], format: Format, ids: &Ids) -> usize {
         self.ready_count = 0;
         let mut rest = leaving;
         while self.ready_count < BATCH
@@ -111,13 +111,13 @@ impl SentBatches {
         {
             let way = self.way(slots, first);
             let mut batch = Batch::default();
-            let goes_along = |&&(slot, _): &&Passenger| {
+            let fits_in_batch = |&&(slot, _): &&RequestRef| {
                 self.way(slots, slot) == way && batch.push(&slots[slot as usize].datagram)
             };
-            let count = rest.iter().take(self.size).take_while(goes_along).count().max(1);
-            let (passengers, later) = rest.split_at(count);
+            let count = rest.iter().take(self.size).take_while(fits_in_batch).count().max(1);
+            let (request_refs, later) = rest.split_at(count);
             let (server, before) = way;
-            let sent_batch = if count == before.count { before } else { self.board(passengers) };
+            let sent_batch = if count == before.count { before } else { self.register_batch(request_refs) };
             let (datagram, to) = &mut self.ready[self.ready_count];
             *to = server as usize;
             datagram.clear();
@@ -133,11 +133,11 @@ impl SentBatches {
     }
 
     /// Records a new batch and assigns consecutive positions to its requests.
-    fn board(&mut self, passengers: &[Passenger]) -> SentBatch {
-        let sent_batch = SentBatch { first: self.next, count: passengers.len() };
-        for (place, &passenger) in sent_batch.places().zip(passengers) {
-            self.passengers[place as usize % KNOWN] = passenger;
-            self.latest[passenger.0 as usize] = sent_batch;
+    fn register_batch(&mut self, request_refs: &[RequestRef]) -> SentBatch {
+        let sent_batch = SentBatch { first: self.next, count: request_refs.len() };
+        for (place, &request_ref) in sent_batch.places().zip(request_refs) {
+            self.request_refs[place as usize % KNOWN] = request_ref;
+            self.latest[request_ref.0 as usize] = sent_batch;
         }
         self.next = sent_batch.places().end;
         sent_batch
@@ -196,7 +196,7 @@ mod tests {
             let id = decode_request(datagram, Accept::Auto).unwrap().id;
             let sent_batch = self.ids.read(id).and_then(SentBatch::of_id).expect("it is a parcel");
             let found: Vec<u8> = requests(self.format, datagram).unwrap().map(|request| request[0]).collect();
-            let known = sent_batch.places().map(|place| self.sent_batches.passenger(place).unwrap());
+            let known = sent_batch.places().map(|place| self.sent_batches.request_ref(place).unwrap());
             assert_eq!(known.map(|(slot, _)| slot as u8).collect::<Vec<_>>(), found);
             found
         }
@@ -257,9 +257,9 @@ mod tests {
         assert_eq!(sender.aboard(&sent[0].0), [0, 1]);
         sender.sent_batches.next += KNOWN as u64 - 1;
         assert_eq!(
-            (sender.sent_batches.passenger(0), sender.sent_batches.passenger(1)),
+            (sender.sent_batches.request_ref(0), sender.sent_batches.request_ref(1)),
             (None, Some((1, 1)))
         );
-        assert_eq!(sender.sent_batches.passenger(u64::MAX), None);
+        assert_eq!(sender.sent_batches.request_ref(u64::MAX), None);
     }
 }

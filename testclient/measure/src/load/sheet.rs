@@ -6,7 +6,7 @@ use super::{Nanos, Verdict};
 use violet_results::result::Latency;
 
 /// The interval at which a thread submits its statistics and checks the stop flag.
-pub const SHEET: Nanos = 250_000_000;
+pub const REPORT_INTERVAL: Nanos = 250_000_000;
 /// Reporting intervals per second.
 pub const QUARTERS: u64 = 4;
 
@@ -68,7 +68,7 @@ impl Sheet {
         self.wrong += u64::from(verdict == Some(Verdict::Wrong));
         self.timed_out += u64::from(verdict.is_none());
         self.latency.record(latency);
-        let second = due / (QUARTERS * SHEET);
+        let second = due / (QUARTERS * REPORT_INTERVAL);
         if second != self.quarter / QUARTERS {
             self.carried.push(Carried { second, latency, verdict });
         }

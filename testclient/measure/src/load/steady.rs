@@ -12,9 +12,9 @@ use violet_client::wire::MESSAGE_BYTES_MAX;
 use violet_client::{Format, Key, Status};
 use violet_results::result::Arrivals;
 
-use super::plan::IN_FLIGHT_USUAL;
+use super::plan::IN_FLIGHT_DEFAULT;
 use super::schedule::Schedule;
-use super::{Ask, Call, Conduct, End, IdKind, Pace, Signals, Verdict, Workload, engine};
+use super::{Ask, Call, EngineConfig, End, IdKind, Pace, Signals, Verdict, Workload, engine};
 use crate::routes::Routes;
 use crate::tally::Tally;
 use crate::values::Random;
@@ -87,12 +87,12 @@ impl Steady {
     /// If a socket cannot be opened or the placement cannot be fetched.
     pub fn run(&self, signals: &Signals, answers: &AtomicU64) -> io::Result<Tally> {
         let schedule = Schedule::new(Arrivals::Constant, self.rate.into(), SEED, 0, 1).in_groups(self.batch);
-        let conduct = Conduct {
+        let config = EngineConfig {
             servers: self.servers.clone(),
             others: Vec::new(),
             format: self.format,
             waits: vec![self.timeout],
-            pace: Pace::Open { schedule, in_flight_max: IN_FLIGHT_USUAL },
+            pace: Pace::Open { schedule, in_flight_max: IN_FLIGHT_DEFAULT },
             warm_up: self.warm_up,
             window: Some(self.window),
             overload_restarts_max: 0,
@@ -106,7 +106,7 @@ impl Steady {
         let (keys, mut random) = (keys_by_server(self)?, Random::new(SEED));
         let value = random.bytes(self.value_bytes);
         let mut requests = Requests { load: self, answers, keys, value, random, made: 0, server: 0 };
-        engine::conduct(&conduct, &mut requests, signals, &mut |_| {})
+        engine::run_engine(&config, &mut requests, signals, &mut |_| {})
     }
 }
 

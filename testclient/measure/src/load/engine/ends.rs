@@ -9,7 +9,7 @@ use violet_client::{Format, MessageId, Response, Status};
 
 use super::super::slot::{Fate, State};
 use super::super::{End, Nanos, Pace, Unmatched, Verdict, nanos};
-use super::{Engine, FATES};
+use super::{Engine, OUTCOMES_KEPT};
 use crate::raw_datagram;
 use violet_results::result::Counts;
 
@@ -18,7 +18,7 @@ const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Engine<'_> {
     pub(super) fn on_datagram(&mut self, datagram: &[u8], from: Option<SocketAddr>, now: Nanos) {
-        let format = self.conduct.format;
+        let format = self.config.format;
         // What the trailing bytes of a raw reply mean depends on the request, so its slot is found first.
         let command = match format {
             Format::Raw => {
@@ -29,16 +29,16 @@ impl Engine<'_> {
         };
         let Ok(response) = decode_response(format, command, datagram) else {
             self.workload.on_unmatched(Unmatched { datagram, from, command });
-            return self.count_unasked(from, now, |counts| counts.undecodable += 1);
+            return self.count_unmatched(from, now, |counts| counts.undecodable += 1);
         };
         let place = self.read_id(response.id);
         let Some((index, number)) = place.filter(|&(_, number)| number < self.next_number) else {
             self.workload.on_unmatched(Unmatched { datagram, from, command });
-            return self.count_unasked(from, now, |counts| counts.foreign += 1);
+            return self.count_unmatched(from, now, |counts| counts.foreign += 1);
         };
         let Some(slot) = self.slots.get(index) else {
             self.workload.on_unmatched(Unmatched { datagram, from, command });
-            return self.count_unasked(from, now, |counts| counts.foreign += 1);
+            return self.count_unmatched(from, now, |counts| counts.foreign += 1);
         };
         if number != slot.number || slot.state != State::Waiting {
             self.on_surplus(number, now);
@@ -66,8 +66,8 @@ impl Engine<'_> {
     }
 
     /// Counts a datagram that matches no request. One from an unlisted address may be another program's, or a late
-    /// reply to the port's previous owner, so it is [counted separately](Self::judge_strays).
-    pub(super) fn count_unasked(
+    /// reply to the port's previous owner, so it is [counted separately](Self::attribute_strays).
+    pub(super) fn count_unmatched(
         &mut self,
         from: Option<SocketAddr>,
         now: Nanos,
@@ -81,7 +81,7 @@ impl Engine<'_> {
 
     /// After the load, attributes unmatched datagrams from unlisted addresses to the servers, if valid replies also
     /// came from unlisted addresses or no request was answered.
-    pub(super) fn judge_strays(&mut self) {
+    pub(super) fn attribute_strays(&mut self) {
         if 0 < self.tally.elsewhere || self.tally.counts().answered == 0 {
             self.tally.loose.add(&self.strays);
         }
@@ -90,7 +90,7 @@ impl Engine<'_> {
     /// Whether `from` is a listed server. `server` is checked first, because most replies come from the request's
     /// target.
     fn is_asked(&self, from: SocketAddr, server: usize) -> bool {
-        let (servers, others) = (&self.conduct.servers, &self.conduct.others);
+        let (servers, others) = (&self.config.servers, &self.config.others);
         let is_same =
             |server: &SocketAddr| server.port() == from.port() && server.ip().to_canonical() == from.ip();
         is_same(&servers[server]) || servers.iter().chain(others).any(is_same)
@@ -105,8 +105,8 @@ impl Engine<'_> {
 
     /// Counts a reply to a completed request as a duplicate, as the result of a retry, or as late.
     fn on_surplus(&mut self, number: u64, now: Nanos) {
-        let is_remembered = self.next_number - number <= FATES as u64;
-        match self.fates[number as usize % FATES] {
+        let is_remembered = self.next_number - number <= OUTCOMES_KEPT as u64;
+        match self.fates[number as usize % OUTCOMES_KEPT] {
             Fate::AnsweredAtOnce if is_remembered => self.count_loose(now, |counts| counts.duplicates += 1),
             Fate::AnsweredAfterRetry if is_remembered => {
                 self.tally.surplus += u64::from(self.counts_from <= now);
@@ -121,7 +121,7 @@ impl Engine<'_> {
         let slot = &mut self.slots[index];
         slot.state = State::Idle;
         self.in_flight -= 1;
-        self.fates[slot.number as usize % FATES] =
+        self.fates[slot.number as usize % OUTCOMES_KEPT] =
             if slot.was_retried() { Fate::AnsweredAfterRetry } else { Fate::AnsweredAtOnce };
         let is_overload = response.status == Status::Overload;
         let wait_ms = response.overload_wait_ms.unwrap_or(0);
@@ -130,7 +130,7 @@ impl Engine<'_> {
         }
         let may_restart = matches!(self.pace, Pace::Closed { .. })
             && is_overload
-            && self.slots[index].restarts < self.conduct.overload_restarts_max
+            && self.slots[index].restarts < self.config.overload_restarts_max
             && 0 <= wait_ms
             && self.check_window(now);
         if may_restart {
@@ -191,7 +191,7 @@ impl Engine<'_> {
         let slot = &mut self.slots[index];
         slot.state = State::Idle;
         self.in_flight -= 1;
-        self.fates[slot.number as usize % FATES] = Fate::GivenUp;
+        self.fates[slot.number as usize % OUTCOMES_KEPT] = Fate::GivenUp;
         if slot.is_counted {
             let spent = Duration::from_nanos(now.saturating_sub(slot.due));
             let (kind, server) = (slot.kind, slot.server as usize);

@@ -16,7 +16,7 @@ use super::Engine;
 
 impl Engine<'_> {
     /// Sends the requests queued for one socket, packed into batch datagrams.
-    pub(super) fn flush_joined(&mut self, port: usize, ports: &mut Ports) {
+    pub(super) fn flush_batched(&mut self, port: usize, ports: &mut Ports) {
         let Some(mut sent_batches) = self.sent_batches.take() else { return };
         let mut leaving = std::mem::take(&mut self.leaving[port]);
         // A request that was queued because one batch reply omitted it may have been answered by a later reply.
@@ -24,7 +24,7 @@ impl Engine<'_> {
         sent_batches.sort(&self.slots, &mut leaving);
         let mut rest = &leaving[..];
         while !rest.is_empty() {
-            let count = sent_batches.pack(&self.slots, rest, self.conduct.format, &self.ids);
+            let count = sent_batches.pack(&self.slots, rest, self.config.format, &self.ids);
             let (aboard, later) = rest.split_at(count);
             rest = later;
             let now = self.now();
@@ -45,8 +45,8 @@ impl Engine<'_> {
     }
 
     /// Handles a datagram that may be a batch reply. Requests that a partial reply omits are retried at once.
-    pub(super) fn on_joined(&mut self, datagram: &[u8], from: Option<SocketAddr>, now: Nanos) {
-        let format = self.conduct.format;
+    pub(super) fn on_batch_reply(&mut self, datagram: &[u8], from: Option<SocketAddr>, now: Nanos) {
+        let format = self.config.format;
         let id = match format {
             Format::Raw => datagram.first_chunk().map(|id| MessageId(*id)),
             Format::Protobuf => Envelope::parse(datagram).map(|envelope| envelope.id),
@@ -55,7 +55,7 @@ impl Engine<'_> {
             return self.on_datagram(datagram, from, now);
         };
         let Ok(response) = decode_response(format, batch::COMMAND, datagram) else {
-            return self.count_unasked(from, now, |counts| counts.undecodable += 1);
+            return self.count_unmatched(from, now, |counts| counts.undecodable += 1);
         };
         if response.status != Status::Success {
             return self.on_refusal(sent_batch, response, now);
@@ -83,7 +83,7 @@ impl Engine<'_> {
             if slot.was_retried() {
                 // An earlier attempt may have been executed, and a restart under a new ID would execute the request
                 // again.
-                slot.restarts = self.conduct.overload_restarts_max;
+                slot.restarts = self.config.overload_restarts_max;
             }
             self.on_reply(index, response, now);
         }
@@ -91,8 +91,8 @@ impl Engine<'_> {
 
     /// The slots of those requests in a batch that have no answer.
     fn waiting(&self, sent_batch: SentBatch) -> impl Iterator<Item = usize> {
-        let passengers = sent_batch.places().filter_map(|place| self.sent_batches.as_ref()?.passenger(place));
-        passengers.filter(|&(index, number)| self.is_waiting(index, number)).map(|(index, _)| index as usize)
+        let request_refs = sent_batch.places().filter_map(|place| self.sent_batches.as_ref()?.request_ref(place));
+        request_refs.filter(|&(index, number)| self.is_waiting(index, number)).map(|(index, _)| index as usize)
     }
 
     fn is_waiting(&self, index: u32, number: u64) -> bool {
@@ -103,7 +103,7 @@ impl Engine<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::{Ask, Call, Conduct, End, Pace, Signals, Verdict, Workload};
+    use super::super::super::{Ask, Call, EngineConfig, End, Pace, Signals, Verdict, Workload};
     use crate::tally::Tally;
     use std::collections::BTreeSet;
     use std::net::UdpSocket;
@@ -200,7 +200,7 @@ mod tests {
             }
             requests.len()
         });
-        let conduct = Conduct {
+        let config = EngineConfig {
             servers: vec![address],
             others: Vec::new(),
             format,
@@ -217,7 +217,7 @@ mod tests {
             reply_bytes_max: VALUE_BYTES_MAX,
         };
         let mut names = Names { asked: 0, under_way: [0; CLIENTS], statuses: Vec::new() };
-        let tally = super::super::conduct(&conduct, &mut names, &Signals::default(), &mut |_| {}).unwrap();
+        let tally = super::super::run_engine(&config, &mut names, &Signals::default(), &mut |_| {}).unwrap();
         UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], address).unwrap();
         (tally, names.statuses, serving.join().expect("the server's own assertions hold"))
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::super::sheet::{SHEET, Sheet};
+use super::super::sheet::{REPORT_INTERVAL, Sheet};
 use super::super::{Nanos, Pace};
 use super::Engine;
 
@@ -63,7 +63,7 @@ impl Engine<'_> {
 
     /// At the end of each reporting interval, submits its statistics, publishes progress and checks the stop flag. Also
     /// starts the CPU timer when the warm-up ends.
-    pub(super) fn turn_page(&mut self, now: Nanos) {
+    pub(super) fn report_if_due(&mut self, now: Nanos) {
         if now < self.sheet_ends && (self.processor.is_started() || now < self.counts_from) {
             return;
         }
@@ -73,16 +73,16 @@ impl Engine<'_> {
             self.processor.start();
         }
         if self.sheet_ends <= now {
-            self.hand_in_sheet();
-            let quarter = (now - self.counts_from) / SHEET;
+            self.submit_sheet();
+            let quarter = (now - self.counts_from) / REPORT_INTERVAL;
             self.sheet = Sheet::new(quarter);
-            self.sheet_ends = self.counts_from + (quarter + 1) * SHEET;
+            self.sheet_ends = self.counts_from + (quarter + 1) * REPORT_INTERVAL;
         }
     }
 
-    pub(super) fn hand_in_sheet(&mut self) {
+    pub(super) fn submit_sheet(&mut self) {
         let mut sheet = std::mem::replace(&mut self.sheet, Sheet::new(0));
         sheet.in_flight = self.in_flight;
-        (self.hand_in)(sheet);
+        (self.submit_stats)(sheet);
     }
 }
