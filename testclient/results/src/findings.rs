@@ -11,7 +11,7 @@ use crate::result::{Counts, Oddities, Phase};
 use crate::words;
 
 /// The fewest timeouts for which the responsible servers are named.
-const LOST_NOTABLE: u64 = 10;
+const BLAME_TIMEOUTS_MIN: u64 = 10;
 /// The fraction of all timeouts that the named servers must account for.
 const BLAME_SHARE: f64 = 0.8;
 
@@ -114,7 +114,7 @@ fn blame(phases: &[&Phase]) -> Option<String> {
         servers.entry(&share.server).or_default().add(&share.counts);
     }
     let lost: u64 = servers.values().map(|counts| counts.timed_out).sum();
-    if lost < LOST_NOTABLE {
+    if lost < BLAME_TIMEOUTS_MIN {
         return None;
     }
     let count = servers.len();

@@ -12,7 +12,7 @@ const REACHED_SHARE: f64 = 0.99;
 const SIGMAS: f64 = 4.0;
 /// The largest fraction of requests excused as in flight at the window's end. With more, the window is too short to
 /// tell.
-const UNDER_WAY_SHARE_MAX: f64 = 0.25;
+const IN_FLIGHT_SHARE_MAX: f64 = 0.25;
 
 /// A median send delay above this means that the generator did not keep up.
 const LATENESS_MS_MAX: f64 = 10.0;
@@ -66,7 +66,7 @@ impl Phase {
         // The median alone would be too low, because some servers may have a much higher RTT than others.
         let usual_ms = seconds.map(|second| (second.p50_ms + second.p99_ms) / 2.0).reduce(f64::min);
         let expected = rate * usual_ms.unwrap_or(0.0) / 1e3;
-        (expected + SIGMAS * expected.sqrt()).min(UNDER_WAY_SHARE_MAX * self.counts.offered as f64)
+        (expected + SIGMAS * expected.sqrt()).min(IN_FLIGHT_SHARE_MAX * self.counts.offered as f64)
     }
 }
 

@@ -16,7 +16,7 @@ const LATENESS_MS_MAX: f64 = 1.0;
 pub struct Spread {
     all: Latency,
     /// The shortest time after which a request was given up, in nanoseconds.
-    given_up_from: Option<u64>,
+    shortest_timeout_ns: Option<u64>,
 }
 
 impl Spread {
@@ -25,13 +25,13 @@ impl Spread {
         self.all.add(answered);
         self.all.add(unanswered);
         let shortest = (!unanswered.0.is_empty()).then(|| unanswered.0.min());
-        self.given_up_from = self.given_up_from.into_iter().chain(shortest).min();
+        self.shortest_timeout_ns = self.shortest_timeout_ns.into_iter().chain(shortest).min();
     }
 
     /// Merges another distribution into this one.
     pub fn merge(&mut self, other: &Self) {
         self.all.add(&other.all);
-        self.given_up_from = self.given_up_from.into_iter().chain(other.given_up_from).min();
+        self.shortest_timeout_ns = self.shortest_timeout_ns.into_iter().chain(other.shortest_timeout_ns).min();
     }
 
     /// The combined histogram of replies and timeouts.
@@ -51,7 +51,7 @@ impl Spread {
 
     /// Whether a percentile is only a lower bound, because it reaches the waiting time of a timed-out request.
     pub fn is_at_least(&self, percentile: f64) -> bool {
-        self.given_up_from.is_some_and(|from| from <= self.all.0.value_at_percentile(percentile))
+        self.shortest_timeout_ns.is_some_and(|from| from <= self.all.0.value_at_percentile(percentile))
     }
 
     /// Formats a percentile's milliseconds with `words`, prefixed with "≥" if it is only a lower bound.
@@ -65,14 +65,14 @@ impl Spread {
 
     /// Whether a percentile of this corrected latency is mostly the generator's send delay: more than twice the `raw`
     /// one, and more than 1 ms above it.
-    pub fn is_own_lateness(&self, raw: &Self, percentile: f64) -> bool {
+    pub fn is_mostly_send_delay(&self, raw: &Self, percentile: f64) -> bool {
         let (corrected, raw) = (self.ms(percentile), raw.ms(percentile));
         LATENESS_MS_MAX < corrected - raw && 2.0 * raw < corrected
     }
 
     /// A clause that names the usual percentiles that are mostly the generator's send delay, if there are any.
     pub fn own_lateness(&self, raw: &Self) -> Option<String> {
-        let names = NAMED.iter().filter(|(percentile, _)| self.is_own_lateness(raw, *percentile));
+        let names = NAMED.iter().filter(|(percentile, _)| self.is_mostly_send_delay(raw, *percentile));
         let names: Vec<&str> = names.map(|(_, name)| *name).collect();
         match names.as_slice() {
             [] => None,

@@ -19,14 +19,14 @@ const HARMLESS_SETTINGS: [&str; 8] =
     ["seed", "json", "html", "markdown", "csv", "hdr-log", "servers", "violet-binary"];
 /// Step settings (the part after the last dot) that may differ too, because they only select the loads or are compared
 /// as each load's timing.
-const HARMLESS_WORDS: [&str; 7] =
+const HARMLESS_STEP_SETTINGS: [&str; 7] =
     ["rates", "clients", "cells", "from-rate", "factor", "rate-max", "simulated"];
 /// A percentile is compared only if at least this many samples lie above it. With fewer, it is mostly noise.
 const ANSWERS_ABOVE_MIN: f64 = 10.0;
 /// The block length of the bootstrap over seconds. Blocks are needed because consecutive seconds are correlated.
 const BLOCK_SECONDS: usize = 5;
 /// The largest relative difference in measurement duration at which two loads are still compared.
-const WINDOW_SHARE: f64 = 0.01;
+const DURATION_TOLERANCE: f64 = 0.01;
 
 /// The metric that is compared.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -75,7 +75,7 @@ pub struct Row {
     /// The outcome of comparing a metric with the baseline.
     pub verdict: Verdict,
     /// Whether the metric has regressed by more than the tolerance.
-    pub is_beyond: bool,
+    pub exceeds_tolerance: bool,
 }
 
 /// The outcome of comparing results with a baseline.
@@ -202,7 +202,7 @@ impl Comparison {
 
     /// Whether anything is worse by more than is tolerated.
     pub fn is_worse(&self) -> bool {
-        self.rows.iter().any(|row| row.is_beyond)
+        self.rows.iter().any(|row| row.exceeds_tolerance)
     }
 
     /// Whether anything could be compared at all.
@@ -213,7 +213,7 @@ impl Comparison {
     /// The verdict in a sentence.
     pub fn sentence(&self, tolerance: f64) -> String {
         let count = |verdict: &Verdict| self.rows.iter().filter(|row| row.verdict == *verdict).count();
-        let beyond = self.rows.iter().filter(|row| row.is_beyond).count();
+        let beyond = self.rows.iter().filter(|row| row.exceeds_tolerance).count();
         let refused = self.rows.iter().filter(|row| !row.is_judged()).count();
         if !self.is_any_judged() {
             return "Nothing could be compared.".to_owned();
@@ -254,7 +254,7 @@ impl Comparison {
                     (false, Some((low, high))) => format!("({low:.3}..{high:.3})"),
                     (false, None) => "-".to_owned(),
                 }),
-                verdict + if row.is_beyond { ", beyond the tolerance" } else { "" },
+                verdict + if row.exceeds_tolerance { ", beyond the tolerance" } else { "" },
             ]);
         }
         table
@@ -298,7 +298,7 @@ fn refusal(
     let word = |name: &str| name.rsplit_once('.').map_or(name, |(_, word)| word).to_owned();
     let is_free = |name: &str| {
         HARMLESS_SETTINGS.contains(&name)
-            || HARMLESS_WORDS.contains(&word(name).as_str())
+            || HARMLESS_STEP_SETTINGS.contains(&word(name).as_str())
             || rules.meant.iter().any(|meant| *meant == *name || *meant == word(name))
     };
     let value = |result: &RunResult, name: &String| {
@@ -382,7 +382,7 @@ fn setting_difference(load: &Load, other: &Load, rules: &Rules) -> Option<String
         ("servers", one.servers != two.servers, one.servers.to_string(), two.servers.to_string()),
         (
             "window",
-            WINDOW_SHARE < windows && !(one.ends_with_keys && two.ends_with_keys),
+            DURATION_TOLERANCE < windows && !(one.ends_with_keys && two.ends_with_keys),
             words::seconds(one.window_seconds),
             words::seconds(two.window_seconds),
         ),
@@ -426,8 +426,8 @@ fn row(
         }
         (None, Some(ratio)) => judge(ratio, measure),
     };
-    let is_beyond =
-        verdict == Verdict::Worse && ratio.is_some_and(|ratio| is_beyond(&ratio, measure, tolerance));
+    let exceeds_tolerance =
+        verdict == Verdict::Worse && ratio.is_some_and(|ratio| exceeds_tolerance(&ratio, measure, tolerance));
     Some(Row {
         load: load.name.clone(),
         other: name.to_owned(),
@@ -436,7 +436,7 @@ fn row(
         ratio,
         within,
         verdict,
-        is_beyond,
+        exceeds_tolerance,
     })
 }
 
@@ -468,7 +468,7 @@ fn judge(ratio: &Estimate, measure: Measure) -> Verdict {
     }
 }
 
-fn is_beyond(ratio: &Estimate, measure: Measure, tolerance: f64) -> bool {
+fn exceeds_tolerance(ratio: &Estimate, measure: Measure, tolerance: f64) -> bool {
     match measure.is_larger_better() {
         true => ratio.high < 1.0 - tolerance,
         false => 1.0 + tolerance < ratio.low,
@@ -487,9 +487,9 @@ fn wrong_row(load: &Load, other: &Load, name: &str, refused: Option<&str>) -> Op
         (None, _, true) => Verdict::Better,
         (None, false, false) => Verdict::NoDifference,
     };
-    let is_beyond = verdict == Verdict::Worse;
+    let exceeds_tolerance = verdict == Verdict::Worse;
     let (load, other) = (load.name.clone(), name.to_owned());
-    Some(Row { load, other, measure: Measure::Wrong, figures, ratio: None, within: None, verdict, is_beyond })
+    Some(Row { load, other, measure: Measure::Wrong, figures, ratio: None, within: None, verdict, exceeds_tolerance })
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::table::Table;
 use crate::words;
 
 /// The table entry for a figure that the servers do not report.
-pub const NOT_TOLD: &str = "not told";
+pub const NOT_REPORTED: &str = "not told";
 
 /// Retransmissions between servers per request, if the servers report them.
 pub fn sent_again_per_request(phase: &Phase) -> Option<f64> {
@@ -41,7 +41,7 @@ fn row(load: &Load) -> Vec<String> {
     };
     let told =
         |figure: fn(&Cost) -> Option<u64>| median(&|phase| per_request(phase, figure(phase.cost.as_ref()?)?));
-    let text = |figure: Option<f64>, words: fn(f64) -> String| figure.map_or(NOT_TOLD.to_owned(), words);
+    let text = |figure: Option<f64>, words: fn(f64) -> String| figure.map_or(NOT_REPORTED.to_owned(), words);
     vec![
         load.name.clone(),
         text(median(&cost_us), |us| words::latency(us / 1e3)),

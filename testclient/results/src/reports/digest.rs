@@ -101,12 +101,12 @@ pub fn loads(result: &RunResult) -> Vec<Load<'_>> {
             None => loads.push(Load { name: phase.group.clone(), group: &phase.group, phases: vec![phase] }),
         }
     }
-    name_apart(&mut loads);
+    disambiguate_names(&mut loads);
     loads
 }
 
 /// Makes names unique within each group by appending the settings that differ.
-fn name_apart(loads: &mut [Load]) {
+fn disambiguate_names(loads: &mut [Load]) {
     let differs = |group: &str, of: &dyn Fn(&Phase) -> String| {
         let mut all = loads.iter().filter(|load| load.group == group).map(|load| of(load.first()));
         let first = all.next();

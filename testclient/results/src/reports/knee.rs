@@ -11,7 +11,7 @@ use crate::words;
 /// The fewest offered rates for which a group gets a knee curve.
 const RATES_MIN: usize = 3;
 /// Past the peak, goodput below this fraction of it indicates overload.
-const FALLEN_SHARE: f64 = 0.9;
+const OVERLOAD_GOODPUT_SHARE: f64 = 0.9;
 /// A larger fraction of failed requests indicates overload.
 const FAILURE_SHARE_MAX: f64 = 0.01;
 
@@ -125,7 +125,7 @@ fn overwhelmed(points: &[Point], peak: usize) -> Option<(usize, String)> {
             return Some(format!("{} of the requests fail", words::percent(point.failures)));
         }
         let share = point.good / points[peak].good;
-        let is_fallen = peak < index && share < FALLEN_SHARE;
+        let is_fallen = peak < index && share < OVERLOAD_GOODPUT_SHARE;
         is_fallen.then(|| format!("goodput falls to {} of the peak", words::percent(share)))
     };
     let reasons: Vec<Option<String>> = points.iter().enumerate().map(why).collect();

@@ -34,7 +34,7 @@ pub fn page(name: &str, result: &RunResult) -> String {
         parts.push("Closed-loop tail latencies are not comparable with open-loop ones.".to_owned());
         parts.push(safe(&text::grid_table(&cells)));
     }
-    parts.extend(against_servers(result, &loads));
+    parts.extend(scaling_tables(result, &loads));
     parts.extend(knees(&loads));
     parts.extend(servers::outliers(&loads).iter().map(|sentence| escape(sentence)));
     let remarks = text::remarks(&loads);
@@ -63,7 +63,7 @@ pub fn comparison(results: &[(String, RunResult)], comparison: &Comparison, tole
 }
 
 /// A scaling table for each load that ran on several cluster sizes, followed by one note on interpreting them.
-fn against_servers(result: &RunResult, loads: &[Load]) -> Vec<String> {
+fn scaling_tables(result: &RunResult, loads: &[Load]) -> Vec<String> {
     let study = |(timing, same): &(String, Vec<&Load>)| {
         let phases: Vec<&Phase> = same.iter().flat_map(|load| load.phases.iter().copied()).collect();
         format!("### Scaling by server count: {timing}\n\n{}", safe(&scaling::table(&phases)))

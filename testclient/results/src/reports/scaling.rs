@@ -91,7 +91,7 @@ pub fn table(phases: &[&Phase]) -> Table {
         let runs: Vec<&Phase> = phases.iter().copied().filter(|phase| phase.group == group).collect();
         let each = |figure: &dyn Fn(&Phase) -> Option<f64>| -> String {
             let figures: Option<Vec<f64>> = runs.iter().map(|phase| figure(phase)).collect();
-            figures.map_or(cost::NOT_TOLD.to_owned(), |figures| mean_and_spread(&figures))
+            figures.map_or(cost::NOT_REPORTED.to_owned(), |figures| mean_and_spread(&figures))
         };
         let requests = |phase: &Phase| phase.counts.sent.max(1) as f64;
         table.row(vec![

@@ -182,7 +182,7 @@ impl Threshold {
         match self.figure {
             Figure::Percentile { percent, kind: LatencyKind::Corrected } => {
                 let corrected = of(Kind::Corrected);
-                let is_own = corrected.is_own_lateness(&of(Kind::Raw), percent);
+                let is_own = corrected.is_mostly_send_delay(&of(Kind::Raw), percent);
                 (corrected.is_at_least(percent), is_own)
             }
             Figure::Percentile { percent, kind: LatencyKind::Raw } => {
@@ -435,7 +435,7 @@ impl<'a> Reader<'a> {
     fn limit(&mut self, dimension: Dimension) -> Result<f64> {
         let place = self.take(|letter| letter.is_ascii_digit() || ".,_-".contains(letter));
         let written = &self.text[place.clone()];
-        if !written.split('.').next().is_some_and(are_thousands) {
+        if !written.split('.').next().is_some_and(has_valid_separators) {
             return Err(self.wrong(
                 place,
                 "is not a valid limit; use a point for decimals (0.5) and commas only for thousands (10,000)",
@@ -475,7 +475,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Whether all commas in an integer are thousands separators. Any other is probably meant as a decimal point.
-fn are_thousands(digits: &str) -> bool {
+fn has_valid_separators(digits: &str) -> bool {
     let Some((first, rest)) = digits.split_once(',') else { return true };
     let is_first = (1..=3).contains(&first.len()) && !first.starts_with('0');
     is_first && rest.split(',').all(|group| group.len() == 3)

@@ -16,7 +16,7 @@ const POINT_WIDTH: f64 = 2.0;
 const MARK_RADIUS: f64 = 8.0;
 
 /// A point needs at least this many seconds inside the measurement window to have a rate.
-const INSIDE_MIN: f64 = 0.1;
+const RATE_SECONDS_MIN: f64 = 0.1;
 
 /// One or more seconds of a phase as a chart point. `at` is in seconds of the run, and rates after the window are
 /// `NaN`.
@@ -162,7 +162,7 @@ fn draw(result: &RunResult, layout: &Layout) -> String {
 
 /// The seconds of a phase to draw. A closed loop is cut at the end of its window, after which it has only stragglers.
 fn shown(phase: &Phase) -> &[Second] {
-    let is_inside = |second: &Second| INSIDE_MIN <= phase.window_seconds - second.at as f64;
+    let is_inside = |second: &Second| RATE_SECONDS_MIN <= phase.window_seconds - second.at as f64;
     match phase.timing {
         Loop::Open { .. } => &phase.seconds,
         Loop::Closed { .. } => {
@@ -184,7 +184,7 @@ fn point(phase_at: f64, window: f64, seconds: &[Second]) -> Point {
     let length: f64 = seconds.iter().map(inside).sum();
     let rate = |count: fn(&Second) -> u64| {
         let counted = seconds.iter().filter(|second| 0.0 < inside(second)).map(count).sum::<u64>();
-        if INSIDE_MIN <= length { counted as f64 / length } else { f64::NAN }
+        if RATE_SECONDS_MIN <= length { counted as f64 / length } else { f64::NAN }
     };
     let worst = |figure: fn(&Second) -> f64| seconds.iter().map(figure).fold(0.0, f64::max);
     Point {
