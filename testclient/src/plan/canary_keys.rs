@@ -1,9 +1,9 @@
-//! Marks that a run leaves on the servers, to tell when another run empties them.
+//! Canary keys, which reveal that another run has wiped the servers.
 //!
-//! A grid wipes the servers before each cell, and so do many other runs. Two of them against the same servers take each
-//! other's data away, and each finds values missing that the servers acknowledged. Keys of its own do not protect a run
-//! from that, so it can only be named. Before a load the run writes a few keys that no other run knows. If values were
-//! wrong and *all* of those are gone, too, that was no single lost value.
+//! A grid wipes the servers before each cell, and many other runs wipe too. Two such runs on the same servers delete
+//! each other's data, and both report lost writes. Distinct keys do not prevent this, so it can only be diagnosed.
+//! Before a load, the run writes a few keys that no other run knows. If replies were wrong and *all* of these keys are
+//! gone too, the cause was a wipe and not a single lost write.
 
 use std::net::SocketAddr;
 
@@ -12,18 +12,18 @@ use violet_client::{Client, Format, Key};
 
 use crate::names::{KEY_BYTES_MAX, KeyNames, Mark};
 
-/// How many are left.
+/// The number of canary keys that are written.
 const MARKS: u64 = 16;
 
-/// Keys that this run has written for no other purpose.
+/// The canary keys that the servers have acknowledged.
 #[derive(Debug)]
 pub struct CanaryKeys(Vec<Key>);
 
 impl CanaryKeys {
-    /// Leaves marks; those that are not acknowledged do not count.
+    /// Writes the canary keys, and remembers the acknowledged ones.
     ///
     /// # Errors
-    /// A sentence, when no socket can be opened.
+    /// No socket can be opened.
     pub fn leave(servers: &[SocketAddr], format: Format, mark: Mark, seed: u64) -> Result<Self> {
         let names = KeyNames::new(mark, seed, KEY_BYTES_MAX);
         let mut client = client(servers, format)?;
@@ -36,7 +36,7 @@ impl CanaryKeys {
         &self.0
     }
 
-    /// What to say if all of them are gone; `None` if one is there, or if that cannot be known.
+    /// A diagnosis if all canary keys are missing; `None` if one exists, a read fails, or none was stored.
     pub fn loss(&self, servers: &[SocketAddr], format: Format) -> Option<String> {
         let mut client = client(servers, format).ok()?;
         let is_gone = |key: &Key| matches!(client.get(key.as_bytes()), Ok(None));

@@ -1,4 +1,4 @@
-//! The steps `conformance` and `capacity`: stages of `check`, as checks of the result.
+//! The steps `conformance` and `capacity`, which run stages of `check` and record their verdicts in the result.
 
 use super::course::Course;
 use super::step::{self, Step};
@@ -7,7 +7,7 @@ use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::Result;
 use violet_results::result::Check;
 
-/// Runs stages. Those that do harm belong to other steps.
+/// Runs a `conformance` step. By default it omits the destructive stages, which other steps cover.
 pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Conformance) -> Result<()> {
     run_stages(course, step, &chosen(kind), 1)
 }
@@ -24,7 +24,7 @@ pub fn chosen(kind: &step::Conformance) -> Vec<&'static Stage> {
         .collect()
 }
 
-/// Fills the cluster until it says that it is full, and looks what still works then.
+/// Fills the cluster until it is out of space, and checks what still works then.
 pub fn capacity(course: &mut Course<'_>, step: &Step, kind: &step::Capacity) -> Result<()> {
     let chosen: Vec<&'static Stage> = STAGES.iter().filter(|stage| stage.name == "capacity").collect();
     run_stages(course, step, &chosen, kind.mib_max)
@@ -36,7 +36,7 @@ fn run_stages(
     chosen: &[&'static Stage],
     capacity_mib: u64,
 ) -> Result<()> {
-    // What is left out was said when the run began.
+    // If wiping is forbidden, the user was told so at the start of the run.
     let may_run = |stage: &&&'static Stage| !stage.wipes || course.wiping.is_allowed();
     let chosen: Vec<&'static Stage> = chosen.iter().filter(may_run).copied().collect();
     let order = CheckOrder {

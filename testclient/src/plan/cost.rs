@@ -1,8 +1,8 @@
-//! What servers' processes use while a load goes on: processor time and memory from `/proc`, datagrams and bytes
-//! from the servers' own counts where they tell them (Violet's private statistics).
+//! Measures the servers' resource usage during a load: CPU time and RSS from `/proc`, and datagrams and bytes from the
+//! servers' statistics (Violet only).
 //!
-//! Processes are known when the plan started them, or when a server on loopback reports its process and that owns the
-//! server's port. A figure that one server does not tell is not known of all together.
+//! A PID is known if the plan started the server, or if a server on loopback reports a PID that owns its port. If a
+//! figure is missing for one server, its total is unknown.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use violet_client::{Client, Format, Operation, overview};
 use crate::machine;
 use violet_results::result::Cost;
 
-/// Reads the meters of a set of servers.
+/// Samples the resource usage of a set of servers.
 #[derive(Debug)]
 pub struct Meter {
     servers: Vec<SocketAddr>,
@@ -23,7 +23,7 @@ pub struct Meter {
     client: Client,
 }
 
-/// One look at the meters.
+/// One sample of resource usage, summed over all servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Reading {
     processor_nanos: Option<u64>,
@@ -34,17 +34,17 @@ pub struct Reading {
 }
 
 impl Meter {
-    /// For these servers; their processes, where the caller knows them.
+    /// Creates a meter. Without `pids`, it asks servers on loopback for theirs.
     ///
     /// # Errors
-    /// A sentence, when no socket can be opened.
+    /// No socket can be opened.
     pub fn new(servers: &[SocketAddr], format: Format, pids: Option<Vec<u32>>) -> Result<Self> {
         let mut client = Client::new(servers.to_vec())?.with_format(format);
         let pids = pids.or_else(|| reported_pids(&mut client, servers));
         Ok(Self { servers: servers.to_vec(), pids, client })
     }
 
-    /// Looks at all meters.
+    /// Takes a sample.
     pub fn read(&mut self) -> Reading {
         let answers = overview::ask(&mut self.client, &self.servers);
         let accounts: Vec<Option<Value>> =
@@ -63,7 +63,7 @@ impl Meter {
 }
 
 impl Reading {
-    /// What was used between two looks; `None` when not even processor time is known.
+    /// The usage since the sample `before`; `None` if CPU time or RSS is unknown.
     pub fn cost_since(&self, before: &Self) -> Option<Cost> {
         let since = |after: Option<u64>, before: Option<u64>| after?.checked_sub(before?);
         Some(Cost {
@@ -76,7 +76,7 @@ impl Reading {
     }
 }
 
-/// The processes of servers on loopback, as they report them and as the kernel confirms it.
+/// The servers' PIDs from GETPID; `None` unless all are on loopback and each PID owns its server's port.
 pub fn reported_pids(client: &mut Client, servers: &[SocketAddr]) -> Option<Vec<u32>> {
     if !servers.iter().all(|server| server.ip().is_loopback()) {
         return None;

@@ -1,7 +1,7 @@
-//! A plan under way: its servers, its maker of loads, and the result so far.
+//! Executes a plan, and holds its servers, its load generator and the result so far.
 //!
-//! Steps are done in order. A step that cannot be done becomes an undecided check with the reason, and the rest goes
-//! on. An interrupted run ends at the next good place; what it has is its result, marked as incomplete.
+//! Steps run in order. A step that cannot run is recorded as an undecided check with the reason, and the plan
+//! continues. An interrupted run stops at the next safe point, and its partial result is marked as incomplete.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ use violet_results::spread::Spread;
 use violet_results::words;
 use violet_results::words::milliseconds;
 
-/// The live view begins so long after a phase.
+/// The live view appears once a phase has run for this long.
 const SHOWN_FROM_SECONDS: f64 = 1.0;
 /// A phase that lasted less than this share of its time was cut short.
 const CUT_SHARE: f64 = 0.99;
@@ -44,49 +44,49 @@ const CUT_SHARE: f64 = 0.99;
 pub struct Course<'a> {
     /// The plan.
     pub plan: &'a Plan,
-    /// The servers; none before a plan that starts its own has got them.
+    /// The servers under test; `None` while a plan that starts its own nodes has none running.
     pub targets: Option<TargetServers>,
-    /// Whether steps may wipe the servers that were there before.
+    /// Whether steps may wipe external servers.
     pub wiping: Wiping,
-    /// How own nodes are started, if there is a binary.
+    /// How to start local nodes; `None` without `--violet`.
     pub home: Option<Home>,
-    /// Makes the loads.
+    /// The load generator: this process or an agent pool.
     pub loader: &'a mut dyn Loader,
-    /// What was seen so far.
+    /// The result so far.
     pub result: RunResult,
     /// Ends the run early.
     pub stop: Stop,
-    /// Wrong answers of a load are told but fail nothing: more servers are away than values have copies.
+    /// Whether wrong replies are reported without failing the check, as when a fault may take down all replicas of a key.
     pub forgives: bool,
-    /// Another load goes on beside those of [`Self::load`], so what the servers use is not theirs alone.
+    /// Whether a second load is running, so that [`Self::load`] cannot attribute the servers' resource usage to its phase.
     pub is_crowded: bool,
-    /// What a person sees.
+    /// The progress output.
     pub progress: Progress,
-    /// Draws that belong to the run as a whole.
+    /// The run's random generator, which also seeds the phases.
     pub random: Random,
-    /// What this run's keys have and those of no other run.
+    /// Makes this run's keys distinct from those of any other run.
     pub mark: Mark,
-    /// What is being done to the servers at this moment.
+    /// The fault events of the current step, for the live view.
     pub event_log: EventLog,
-    /// Tells whether another run empties the servers; none once this run may have emptied them itself.
+    /// Detects a wipe by another run. Reset to `None` whenever this run may have deleted the data itself.
     pub canaries: Option<CanaryKeys>,
-    /// Servers that gave a sign of life before this step, by place in the list.
+    /// For each server in the list, whether it passed the liveness check before this step.
     pub alive: Vec<bool>,
-    /// Keys beside those of the loads that are to be removed in the end.
+    /// Keys to remove at the end, in addition to those that the loader tracks.
     written: Vec<(Format, Key)>,
     started: Instant,
     keys_seed: u64,
     losses_noted: usize,
     /// The step that is being done, from 1.
     step_number: usize,
-    /// When it began, in seconds of the run.
+    /// When the current step began, in seconds since the start of the run.
     step_began: f64,
-    /// Own nodes could not be started, and no later step would fare better.
+    /// Whether starting the local nodes failed, which ends the plan.
     is_groundless: bool,
 }
 
 impl<'a> Course<'a> {
-    /// Nothing done yet.
+    /// Prepares a run without executing any step.
     pub fn new(
         plan: &'a Plan,
         home: Option<Home>,
@@ -127,7 +127,7 @@ impl<'a> Course<'a> {
         self.started.elapsed().as_secs_f64()
     }
 
-    /// The moment that seconds of the run are counted from.
+    /// The start time of the run.
     pub fn started(&self) -> Instant {
         self.started
     }
@@ -138,7 +138,7 @@ impl<'a> Course<'a> {
         self.progress.line(&format!("{seconds:>7.1} s  {text}"));
     }
 
-    /// Does all steps, then ends own nodes.
+    /// Runs all steps, and then stops the nodes that the plan started.
     pub fn run(&mut self) {
         let count = self.plan.steps.len();
         for (index, step) in self.plan.steps.iter().enumerate() {
@@ -157,7 +157,7 @@ impl<'a> Course<'a> {
                 let cut = self.result.phases[first..].iter().filter_map(Phase::cut_text);
                 let reasons: Vec<String> =
                     cut.chain(outcome.err().map(|error| format!("{error:#}"))).collect();
-                // Else the step was done, and the next one has not begun.
+                // With no reasons, the step completed before the interrupt took effect.
                 if !reasons.is_empty() {
                     let reasons = reasons.join("; ");
                     let place = format!("step {} of {count}, {}", index + 1, step.name);
@@ -183,12 +183,12 @@ impl<'a> Course<'a> {
         self.targets = None;
     }
 
-    /// Whether the servers hold keys of others, so that they are not wiped and this run removes its own.
+    /// Whether the servers are external and must not be wiped, so that this run removes its keys one by one.
     pub fn is_guest(&self) -> bool {
         !matches!(self.targets, Some(TargetServers::Own(_))) && !self.wiping.is_allowed()
     }
 
-    /// Notes keys that are written beside the loads.
+    /// Registers keys that the loader does not track, for removal at the end if the servers must not be wiped.
     pub fn will_write(&mut self, format: Format, keys: impl Iterator<Item = Key>) {
         if self.is_guest() {
             self.written.extend(keys.map(|key| (format, key)));
@@ -196,7 +196,7 @@ impl<'a> Course<'a> {
     }
 
     fn remove_written(&mut self) {
-        // After a step that had nodes of its own it is not known yet which servers live.
+        // After a `scaling` step, it is unknown which servers are alive.
         let servers = if self.alive.is_empty() { self.all_servers() } else { self.servers() };
         let written = std::mem::take(&mut self.written).into_iter();
         let beside = batch::remove_written(&servers, written);
@@ -208,7 +208,7 @@ impl<'a> Course<'a> {
         }
     }
 
-    /// Says that the run is not whole, and why.
+    /// Prints the reason and marks the result as incomplete.
     pub fn break_off(&mut self, why: String) {
         self.say(&format!("INCOMPLETE: {why}"));
         self.result.incomplete = Some(match self.result.incomplete.take() {
@@ -217,7 +217,7 @@ impl<'a> Course<'a> {
         });
     }
 
-    /// What the maker of loads has lost since the last look, such as an agent.
+    /// Marks the result as incomplete for each agent that was lost since the last call.
     pub(super) fn note_losses(&mut self) {
         let losses = self.loader.losses();
         for loss in &losses[self.losses_noted.min(losses.len())..] {
@@ -247,7 +247,7 @@ impl<'a> Course<'a> {
         }
     }
 
-    /// Sees to it that there are servers, and looks which of them live.
+    /// Starts local nodes if there are no servers yet, and checks which servers are alive.
     fn prepare(&mut self, format: Format) -> Result<()> {
         if self.targets.is_none() {
             let home = self.home.clone().context("no servers: specify --servers or --violet")?;
@@ -293,18 +293,18 @@ impl<'a> Course<'a> {
         self.result.servers = servers.iter().map(ToString::to_string).collect();
     }
 
-    /// The whole list.
+    /// The addresses of all servers, alive or not.
     pub fn all_servers(&self) -> Vec<SocketAddr> {
         self.targets.as_ref().map_or(Vec::new(), |targets| targets.servers().to_vec())
     }
 
-    /// Those of the list that live.
+    /// The addresses of the live servers.
     pub fn servers(&self) -> Vec<SocketAddr> {
         let all = self.all_servers();
         all.into_iter().zip(&self.alive).filter(|(_, alive)| **alive).map(|(server, _)| server).collect()
     }
 
-    /// Notes a checked statement.
+    /// Prints and records a check. `passed` is `None` if it is undecided.
     pub fn check(&mut self, name: &str, passed: Option<bool>, seen: String) {
         let word = match passed {
             Some(true) => "PASS",
@@ -315,13 +315,13 @@ impl<'a> Course<'a> {
         self.result.checks.push(Check { name: name.to_owned(), passed, seen });
     }
 
-    /// Notes what was done to servers.
+    /// Prints and records a fault event.
     pub fn event(&mut self, event: Event) {
         self.say(&format!("{} {}: {}", event.kind, event.servers.join(", "), event.outcome));
         self.result.events.push(event);
     }
 
-    /// Wipes all living servers, unless they hold keys of others.
+    /// Wipes all live servers, unless wiping is forbidden.
     pub fn wipe(&mut self, format: Format) -> Result<()> {
         if self.is_guest() {
             return Ok(());
@@ -341,13 +341,13 @@ impl<'a> Course<'a> {
         }
     }
 
-    /// What was written is no longer there, or may not be.
+    /// Discards the expected values and the canary keys, because the servers may no longer have them.
     pub fn forget(&mut self) {
         self.loader.forget();
         self.canaries = None;
     }
 
-    /// An order for a phase on the living servers.
+    /// Builds the specification of a mixed-workload phase on the live servers.
     pub fn order(&mut self, name: &str, group: &str, timing: Loop, settings: &Settings) -> Order {
         Order {
             name: name.to_owned(),
@@ -364,10 +364,10 @@ impl<'a> Course<'a> {
         }
     }
 
-    /// Makes a phase, with what it cost where that can be known, and notes it.
+    /// Runs a phase and records its result, with the servers' resource usage if that can be measured.
     ///
     /// # Errors
-    /// One sentence, when it could not be made.
+    /// The phase could not be run.
     pub fn load(&mut self, order: &Order) -> Result<Phase> {
         let pids = self.targets.as_ref().and_then(TargetServers::own_pids);
         let format = order.settings.format.format();
@@ -407,7 +407,7 @@ impl<'a> Course<'a> {
         Ok(phase)
     }
 
-    /// The warm-up is a phase of its own whose figures are dropped, so that the meters do not run in it.
+    /// Runs the warm-up as a separate, unrecorded phase, so that it does not count towards resource usage.
     fn warm_up(&mut self, order: &Order) -> Result<()> {
         if order.settings.warm_up == 0.0 || order.work != Work::Mixed {
             return Ok(());
@@ -420,7 +420,7 @@ impl<'a> Course<'a> {
         self.make(&warm).map(drop)
     }
 
-    /// Has a phase made, and shows it to the person who watches.
+    /// Runs a phase on the loader and shows it in the live view.
     fn make(&mut self, order: &Order) -> Result<Phase> {
         self.progress.clear();
         let mut live = None;
@@ -429,7 +429,7 @@ impl<'a> Course<'a> {
         let event_log = self.event_log.clone();
         let gone = self.now() - self.step_began;
         let mut watch = |progress: &PhaseProgress| {
-            // A phase that is over in a moment is told at its end.
+            // A very short phase gets no live view, only its summary line.
             if progress.at_seconds < SHOWN_FROM_SECONDS && live.is_none() {
                 return;
             }
@@ -476,7 +476,7 @@ fn scene(
     }
 }
 
-/// How far a phase came that was stopped, unless it had all but ended.
+/// Describes how far an interrupted phase got; `None` if it was practically complete.
 fn cut_short(order: &Order, phase: &Phase) -> Option<String> {
     let (good, keys) = (phase.counts.good, order.settings.keys);
     let (gone, whole) = (phase.window_seconds, order.settings.seconds);
@@ -490,7 +490,7 @@ fn cut_short(order: &Order, phase: &Phase) -> Option<String> {
     }
 }
 
-/// All operations of a phase in one: counts stand in the phase, latencies by operation.
+/// Merges the corrected latency histograms of all operations in a phase, including unanswered requests.
 pub fn corrected(phase: &Phase) -> Spread {
     let mut all = Spread::default();
     let operations = phase.operations.values();
@@ -498,7 +498,7 @@ pub fn corrected(phase: &Phase) -> Spread {
     all
 }
 
-/// A phase as one line. Percentiles never stand alone: what makes them doubtful is in the same line.
+/// A one-line summary of a phase. It includes any caveat on the percentiles, such as a missed rate.
 pub fn phase_line(phase: &Phase) -> String {
     let counts = &phase.counts;
     let latency = corrected(phase);
@@ -522,7 +522,7 @@ pub fn phase_line(phase: &Phase) -> String {
     )
 }
 
-/// What a reader of a phase's line should notice.
+/// The warnings to print below a phase's summary line.
 fn phase_remarks(phase: &Phase) -> Vec<String> {
     let limited = phase.generator.limited.iter().map(|why| format!("generator-limited: {why}"));
     limited.chain(findings::of(&[phase])).collect()

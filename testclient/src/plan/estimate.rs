@@ -1,6 +1,6 @@
 //! What `--dry-run` shows: the steps of a plan and how long they take.
 //!
-//! Loads take what they are told to; all else is an allowance, marked `≈`.
+//! Timed loads have a known duration. Estimates are marked `≈`.
 
 use super::faults;
 use super::loads::rest_seconds;
@@ -12,18 +12,18 @@ use violet_results::words;
 
 /// What a conformance stage takes, in seconds, on a healthy cluster.
 const STAGE_SECONDS: f64 = 1.0;
-/// Transactions a second that a bulk load or a scan is taken to reach.
+/// The assumed rate of a bulk load or scan, in requests per second.
 const BULK_RATE: f64 = 5_000.0;
-/// Filling a cluster and emptying it.
+/// The assumed time to fill and wipe a cluster.
 const CAPACITY_SECONDS: f64 = 30.0;
-/// Starting a cluster.
+/// The assumed time to start a cluster.
 const START_SECONDS: f64 = 3.0;
-/// Steps of a search for saturation.
+/// The assumed number of rates that a saturation search tries.
 const SEARCH_STEPS: f64 = 10.0;
-/// Reading all keys after a fault.
+/// The assumed time to read all keys after a fault.
 const SWEEP_SECONDS: f64 = 10.0;
 
-/// What a step does in a few words, how long, and whether that is certain.
+/// Returns a step's short description, its duration in seconds, and whether that duration is exact.
 fn describe(step: &Step) -> (String, f64, bool) {
     let settings = &step.settings;
     let each = settings.seconds + settings.warm_up;
@@ -112,7 +112,7 @@ pub fn table(plan: &Plan) -> String {
     format!("{}\n\nAbout {} in total.", table.text(), words::about(sum))
 }
 
-/// Seconds until all steps are done, of which `number` is under way, from 1, for `gone` seconds.
+/// Estimates the plan's remaining seconds when step `number` (from 1) has run for `gone` seconds.
 pub fn left_seconds(steps: &[Step], number: usize, gone: f64) -> f64 {
     let seconds = |step: &Step| describe(step).1;
     let (begun, ahead) = steps.split_at(number.min(steps.len()));

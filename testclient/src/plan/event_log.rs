@@ -1,21 +1,21 @@
-//! What is being done to the servers, told while it is done.
+//! Passes fault events to the live view as they happen.
 //!
-//! One thread treats servers badly and notes here what it does as it begins, another shows the load that goes on
-//! meanwhile and reads it. What came of the deeds stands in the result's events when all is over.
+//! The fault injection thread appends each action as it begins, and the thread that displays the load reads the log.
+//! The outcomes are recorded in the result's events after the load.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Deeds of one drill, in order; clones are the same list.
+/// The events of one `faults` step, in order. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct EventLog(Arc<Mutex<Vec<String>>>);
 
 impl EventLog {
-    /// Tells one more.
+    /// Appends an event.
     pub fn tell(&self, text: String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(text);
     }
 
-    /// All so far.
+    /// A copy of all events so far.
     pub fn all(&self) -> Vec<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

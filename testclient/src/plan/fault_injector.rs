@@ -1,4 +1,4 @@
-//! What the faults of a plan can do to servers: to nodes of our own as their parent, to given ones from outside.
+//! Injects a plan's faults, either into child processes or into external servers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,23 +14,23 @@ use crate::machine::HalfStopped;
 use crate::servers::given::{self, GivenServers};
 use crate::servers::nodes::Nodes;
 
-/// How long a node of ours may take to end.
+/// How long a child node may take to exit after SHUTDOWN.
 const DEATH_MAX: Duration = Duration::from_secs(5);
 
-/// Power over some of the servers of a run.
+/// Kills, pauses and restarts servers of a run.
 #[derive(Debug)]
 pub enum FaultInjector<'a> {
-    /// Over children.
+    /// Acts on nodes that this process started.
     Own(&'a mut Nodes),
-    /// Over processes of others.
+    /// Acts on external servers.
     Given(GivenServers),
 }
 
 impl<'a> FaultInjector<'a> {
-    /// For these victims; `by_signal` if their processes must be known.
+    /// Creates an injector for `victims`. `by_signal` means that the fault uses signals, and so needs their PIDs.
     ///
     /// # Errors
-    /// Why they cannot be reached, and what would be right.
+    /// The PIDs of external victims are needed but cannot be determined.
     pub fn over(
         targets: &'a mut TargetServers,
         victims: &[usize],
@@ -60,10 +60,10 @@ impl<'a> FaultInjector<'a> {
         Ok(Self::Given(GivenServers::new(servers, format, pids)))
     }
 
-    /// SIGKILL to all of these, and waits for their ends.
+    /// Sends SIGKILL to the victims and waits for them to exit.
     ///
     /// # Errors
-    /// A sentence, when one cannot be killed or goes on.
+    /// A victim cannot be killed or keeps running.
     pub fn kill(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => {
@@ -74,10 +74,10 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// The SHUTDOWN command to all of these, and waits for their ends.
+    /// Sends SHUTDOWN to the victims and waits for them to exit.
     ///
     /// # Errors
-    /// A sentence, when one refuses or goes on.
+    /// A victim refuses or keeps running.
     pub fn shut_down(&mut self, victims: &[usize], format: Format) -> Result<()> {
         match self {
             Self::Own(nodes) => {
@@ -90,10 +90,10 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// SIGSTOP to all of these.
+    /// Pauses the victims with SIGSTOP.
     ///
     /// # Errors
-    /// A sentence, when one cannot be stopped.
+    /// A victim cannot be paused.
     pub fn stop(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => nodes.stop(victims),
@@ -101,10 +101,10 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// SIGCONT to all of these.
+    /// Resumes the victims with SIGCONT.
     ///
     /// # Errors
-    /// A sentence, when one is gone.
+    /// A victim's process no longer exists.
     pub fn resume(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => nodes.resume(victims),
@@ -115,7 +115,7 @@ impl<'a> FaultInjector<'a> {
     /// Starts killed nodes again.
     ///
     /// # Errors
-    /// A sentence, when they are not ours.
+    /// The servers are external, or a node fails to start.
     pub fn start_again(&mut self, victims: &[usize]) -> Result<()> {
         match self {
             Self::Own(nodes) => victims.iter().try_for_each(|&victim| nodes.start_again(victim)),
@@ -125,10 +125,10 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// Lets one stand still half of the time.
+    /// Pauses a victim half of the time, until the returned guard is dropped.
     ///
     /// # Errors
-    /// A sentence, when its process is not known.
+    /// The victim's PID is unknown.
     pub fn half_stop(&mut self, victim: usize) -> Result<HalfStopped> {
         let pid = match self {
             Self::Own(nodes) => nodes.pid(victim),
@@ -137,7 +137,7 @@ impl<'a> FaultInjector<'a> {
         HalfStopped::start(pid.with_context(|| format!("node {victim} is not running"))?)
     }
 
-    /// Nodes of ours that died without being told to.
+    /// Describes each child node that exited unexpectedly.
     pub fn dead_by_themselves(&mut self) -> Vec<String> {
         match self {
             Self::Own(nodes) => nodes.dead_by_themselves(),

@@ -1,9 +1,9 @@
-//! The step `faults`: an open load goes on while servers fail, and afterwards every key is judged.
+//! The step `faults`: runs an open-loop load while servers fail, and then verifies a set of keys.
 //!
-//! Two loads run at the same time. The open one asks the servers that are left alone, at a fixed rate, so its goodput
-//! over time shows what the fault costs clients that had nothing to do with it. Beside it a light load writes, removes
-//! and reads keys of its own, of which the [`Judge`] knows everything; when all is over, every one of them is read through
-//! every server until it is right, or has been wrong for too long. What is wrong then is lost, stale, resurrected or wrong.
+//! Two loads run concurrently. The open loop sends at a fixed rate to the surviving servers, so its goodput over time
+//! shows what the fault costs their clients. A light verification load writes, removes and reads separate keys, whose
+//! history the [`Judge`] tracks. Afterwards, each of these keys is read through every live server until it is correct
+//! or the settle time expires. The remaining errors are classified as lost, stale, resurrected or wrong.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,24 +30,24 @@ use violet_results::reports::digest::{LOST, RECOVERS};
 use violet_results::result::{Event, Loop, Phase, Second};
 use violet_results::words;
 
-/// Clients of the light load, and how long each rests between requests: it is there to know, not to load.
+/// The clients of the verification load, and their pause between requests, which keeps that load light.
 const WITNESSES: usize = 8;
 const WITNESS_REST: Duration = Duration::from_millis(40);
-/// Keys of the light load at most: all are read through every server.
+/// The key limit of the verification load, because each key is read through every server.
 const LEDGER_KEYS_MAX: u64 = 2_000;
-/// How often keys are written again at first that were not acknowledged.
+/// The attempts that the initial fill makes to get each key acknowledged.
 const FILL_ROUNDS_MAX: usize = 5;
 /// How long members may take to agree which of them are alive.
 const AGREE_MAX: Duration = Duration::from_secs(15);
-/// Goodput counts as recovered from this share of the median before the fault on.
+/// Goodput counts as recovered at this fraction of its median before the fault.
 const RECOVERED_SHARE: f64 = 0.9;
 
-/// A tail that is at most so many times as long as before is near it.
+/// The p99 latency counts as recovered within this multiple of its baseline.
 const NEAR_TIMES: f64 = 2.0;
-/// Fewer seconds at the end say nothing about a tail.
+/// The minimum number of final seconds over which p99 recovery is judged.
 const SECONDS_TOLD_MIN: usize = 3;
 
-/// Everything about one fault that its thread needs.
+/// The parameters of one fault, for the injection thread.
 struct Script<'a> {
     kind: &'a step::Faults,
     format: Format,
@@ -55,9 +55,9 @@ struct Script<'a> {
     victims: &'a [usize],
     survivors: &'a [usize],
     stop: &'a Stop,
-    /// Where each action is told as it is done.
+    /// Receives each action as it happens, for the live view.
     event_log: &'a EventLog,
-    /// The moment that seconds of the run are counted from.
+    /// The start of the run, to which event times are relative.
     epoch: Instant,
 }
 
@@ -68,14 +68,14 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<
     let victims = draw_victims(course, kind)?;
     let survivors: Vec<usize> =
         (0..servers.len()).filter(|server| course.alive[*server] && !victims.contains(server)).collect();
-    // Before anything is killed: only their owner could start given servers again.
+    // External servers cannot be restarted, so fail before anything is killed.
     let starts_again = kind.restart || kind.fault == Fault::Rolling;
     if starts_again && course.targets.as_ref().is_some_and(|targets| targets.own_pids().is_none()) {
         let what = if kind.restart { "restart = true" } else { "fault = \"rolling\"" };
         bail!("{what} needs nodes that the plan has started; use --violet instead of --servers");
     }
     let by_signal = kind.fault != Fault::Shutdown;
-    // The thread of the fault has the servers meanwhile, the load needs no more than their addresses.
+    // The injection thread borrows the servers. The load needs only their addresses.
     let mut targets = course.targets.take().context("there are no servers")?;
     course.event_log = EventLog::default();
     let outcome = FaultInjector::over(&mut targets, &victims, format, by_signal).and_then(|mut injector| {
@@ -106,7 +106,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Faults) -> Result<
     outcome
 }
 
-/// Servers that shall fail: any but the first, which graders never touch.
+/// Picks random live servers to fail, but never the first, which the course's graders also spare.
 fn draw_victims(course: &mut Course<'_>, kind: &step::Faults) -> Result<Vec<usize>> {
     let mut candidates: Vec<usize> = (1..course.alive.len()).filter(|&server| course.alive[server]).collect();
     if candidates.len() < kind.nodes {
@@ -137,7 +137,7 @@ fn drill(
     let settings = Settings { seconds: script.seconds(), warm_up: 0.0, ..step.settings.clone() };
     let timing = Loop::Open { rate: script.kind.rate, arrivals: settings.arrivals };
     let mut order = course.order(&step.name, &step.name, timing, &settings);
-    // Victims are not asked, but answer for the others as long as they live.
+    // Victims get no requests, but may reply to those that other servers forward to them.
     [order.servers, order.others] = [script.survivors, script.victims]
         .map(|some| some.iter().map(|&server| script.servers[server]).collect());
     let (events, phase) = thread::scope(|scope| {
@@ -216,7 +216,7 @@ fn start_witnesses(course: &mut Course<'_>, script: &Script<'_>, judge: &Arc<Jud
     let kind = Kind {
         clients: WITNESSES,
         rest: WITNESS_REST,
-        // The others rest, so that something is there that no write brings back.
+        // The other keys are not rewritten, so no later write can hide their loss.
         numbers: 0..(judge.readable().end / 2).max(WITNESSES as u64),
         more: 0..0,
         removes: true,
@@ -233,7 +233,7 @@ impl Script<'_> {
         seconds(self.kind)
     }
 
-    /// Does it, at its times; what was done.
+    /// Injects the fault on schedule, and returns the events.
     fn play(&self, injector: &mut FaultInjector<'_>) -> Result<Vec<Event>> {
         let down = Duration::from_secs_f64(self.kind.seconds_down);
         if !self.stop.sleep(Duration::from_secs_f64(self.kind.seconds_before)) {
@@ -273,7 +273,7 @@ impl Script<'_> {
         Ok(events)
     }
 
-    /// Each victim is killed, away, started again, and has as long to come back.
+    /// A rolling restart: each victim in turn is killed, restarted after `down`, and given `down` again to recover.
     fn roll(&self, injector: &mut FaultInjector<'_>, down: Duration) -> Result<Vec<Event>> {
         let mut events = Vec::new();
         for victim in self.victims {
@@ -318,7 +318,7 @@ impl Script<'_> {
         }
     }
 
-    /// Tells the person who watches what begins to be done, or how it went.
+    /// Adds the start or outcome of an action to the live view's event log.
     fn tell(&self, kind: &str, victims: &[usize], how: &str) {
         let names: Vec<String> = victims.iter().map(|&victim| self.servers[victim].to_string()).collect();
         self.event_log.tell(format!("{kind} {}{how}", names.join(", ")));
@@ -344,7 +344,7 @@ impl Script<'_> {
         outcome
     }
 
-    /// Waits for the length of the fault, and notes meanwhile when the survivors agree which members are there.
+    /// Waits for `down`, and records in the last event when the survivors reported the reduced member count.
     fn agree(&self, events: &mut [Event], down: Duration) {
         let since = Instant::now();
         let survivors: Vec<SocketAddr> = self.survivors.iter().map(|&server| self.servers[server]).collect();
@@ -378,7 +378,7 @@ pub fn seconds(kind: &step::Faults) -> f64 {
     kind.seconds_before + down + kind.seconds_after
 }
 
-/// When goodput was back for good, in seconds after the beginning of the fault.
+/// Seconds from the start of the fault until goodput recovered and stayed up; `None` if it did not, or has no baseline.
 fn recovery(phase: &Phase, fault_at: f64) -> Option<f64> {
     let (before, after): (Vec<&Second>, Vec<&Second>) =
         phase.seconds.iter().partition(|second| (second.at + 1) as f64 <= fault_at);
@@ -386,7 +386,7 @@ fn recovery(phase: &Phase, fault_at: f64) -> Option<f64> {
     usual.sort_unstable();
     let usual = *usual.get(usual.len() / 2)? as f64;
     let is_well = |good: u64, offered: u64| {
-        // A last second that was cut short offers less and is not to be blamed for it.
+        // A partial last second offers fewer requests, which must not count as a drop in goodput.
         RECOVERED_SHARE * usual.min(offered as f64) <= good as f64
     };
     let last_bad = after.iter().rfind(|second| !is_well(second.good, second.offered));
@@ -397,7 +397,7 @@ fn recovery(phase: &Phase, fault_at: f64) -> Option<f64> {
     }
 }
 
-/// When the tail of the latency was back near its earlier value, in words; nothing if there are too few seconds.
+/// Describes when the p99 latency returned to near its baseline; `None` if there are too few seconds.
 ///
 /// The 99th percentile of one second is a matter of a few requests, so what counts is the median of all seconds from
 /// some moment on.
@@ -451,7 +451,7 @@ fn keys_with(seen: &Observations, fault: KeyFault) -> usize {
     seen.faults.keys.get(&fault).map_or(0, |keys| keys.len())
 }
 
-/// When all was right again.
+/// Describes whether and when all reads became correct after the load.
 fn settled_text(kind: &step::Faults, swept: &Swept) -> String {
     match swept.converged_after {
         Some(after) => format!("converged {:.1} s after the load", after.as_secs_f64()),
@@ -474,7 +474,7 @@ fn judge_keys(
     let lasting = &swept.lasting;
     let [lost, stale, revived, wrong, invented] = KeyFault::ALL.map(|fault| keys_with(lasting, fault));
     let wrong = wrong + invented;
-    // The first faults in words, where most of them are of one kind.
+    // The examples appear only once: in the check for lost keys if any are lost, and otherwise in the next one.
     let examples = lasting.fault_text().map_or(String::new(), |text| format!(": {text}"));
     let (of_lost, of_others) = if 0 < lost { (examples.as_str(), "") } else { ("", examples.as_str()) };
     let lost_percent = 100.0 * lost as f64 / keys as f64;

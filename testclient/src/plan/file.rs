@@ -1,9 +1,8 @@
 //! Reads a plan from TOML.
 //!
-//! The text is parsed into a table that knows where each word stands. The parts of it become the types of
-//! [`super::step`] by serde, which refuses every word that they do not have. What is wrong becomes one line: file,
-//! line, what is wrong, and the nearest right word. What `--set` says is put into the table before that, so
-//! that a wrong value there is found in the same way.
+//! The text is parsed into a table with source spans, which serde converts to the types of [`super::step`], rejecting
+//! unknown keys. An error is one line with the file, the line number, the problem and the closest valid name. `--set`
+//! overrides are inserted into the table first, so they are validated in the same way.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -19,9 +18,9 @@ use super::words;
 use crate::plan::orders::settings::{SETTINGS, Settings};
 use violet_measure::load::waits;
 
-/// Words of every step.
+/// The TOML keys that every step accepts.
 const STEP_WORDS: [&str; 2] = ["do", "name"];
-/// The tables of a plan beside the words of its head.
+/// The top-level tables of a plan.
 const TABLES: [&str; 3] = ["cluster", "defaults", "step"];
 const HEAD_WORDS: [&str; 4] = ["name", "description", "seed", "thresholds"];
 const CLUSTER_WORDS: [&str; 3] = ["nodes", "settings", "data"];
@@ -29,17 +28,17 @@ const CLUSTER_WORDS: [&str; 3] = ["nodes", "settings", "data"];
 /// One `--set NAME=VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Left of the first `=`: a word, or the name or kind of steps, a dot, and a word.
+    /// The text before the first `=`: `KEY` or `STEP.KEY`, where `STEP` is a step name or kind.
     pub name: String,
-    /// Right of it: TOML, or a text without quotation marks.
+    /// The text after the first `=`: a TOML value or an unquoted string.
     pub value: String,
 }
 
 impl Change {
-    /// Reads one.
+    /// Parses `NAME=VALUE`.
     ///
     /// # Errors
-    /// What would be right.
+    /// The text has no `=`.
     pub fn parse(text: &str) -> Result<Self> {
         let (name, value) = text.split_once('=').with_context(|| {
             format!("--set {text}: must be NAME=VALUE or STEP.NAME=VALUE, as in seconds=2 or R16.clients=32")
@@ -48,7 +47,7 @@ impl Change {
     }
 }
 
-/// The text of a plan, and how to say where something stands in it.
+/// A plan's text and overrides, for turning spans into error locations.
 struct Source<'a> {
     file: &'a str,
     text: &'a str,
@@ -60,7 +59,7 @@ type Table<'a> = DeTable<'a>;
 /// Reads a plan; `file` is what messages call it.
 ///
 /// # Errors
-/// One line, which names the place and what would be right.
+/// The plan or an override is invalid. The one-line message gives the location and what was expected.
 pub fn parse(file: &str, text: &str, changes: &[Change]) -> Result<Plan> {
     let source = Source { file, text, changes };
     let parsed = DeTable::parse(text).map_err(|error| {
@@ -78,7 +77,7 @@ pub fn parse(file: &str, text: &str, changes: &[Change]) -> Result<Plan> {
     parts.into_plan(&source, whole)
 }
 
-/// A plan taken apart.
+/// A plan's TOML tables before deserialization.
 struct Parts<'a> {
     head: Table<'a>,
     cluster: Table<'a>,
@@ -120,9 +119,9 @@ impl<'a> Parts<'a> {
         Ok(Self { head: Table::new(), cluster, defaults, steps })
     }
 
-    /// Puts a change where it belongs: a default also into every step that has a word of its own for it.
+    /// Applies one `--set` override. A key without a step prefix also replaces the value in every step that sets it.
     fn change(&mut self, source: &Source<'a>, index: usize, change: &'a Change) -> Result<()> {
-        // A place behind the text stands for a place on the command line.
+        // Offsets past the end of the text identify the `--set` arguments.
         let place = source.text.len() + 1 + index;
         let value = || {
             let parsed = DeValue::parse(&change.value).map(Spanned::into_inner);
@@ -229,7 +228,7 @@ impl<'a> Source<'a> {
         anyhow!("{}: {message}", self.place(span))
     }
 
-    /// Reads a table as a type; `more` are the words that are allowed beside the type's own.
+    /// Deserializes a table. `more` lists further valid keys, to suggest when a key is unknown.
     fn read<T: Deserialize<'a>>(&self, span: Range<usize>, table: Table<'a>, more: &[&str]) -> Result<T> {
         let places: Vec<(String, Range<usize>, Range<usize>)> =
             table.iter().map(|(key, value)| (key.get_ref().to_string(), key.span(), value.span())).collect();
@@ -253,7 +252,7 @@ impl<'a> Source<'a> {
             if message.starts_with("missing field") {
                 return self.say(Some(at), &format!("{:?} is missing", quoted[0]));
             }
-            // The value belongs to a word, whose name is worth saying.
+            // Name the key whose value is invalid.
             let of_word = places.iter().find(|(_, _, value)| value.contains(&at.start) || *value == at);
             let word = of_word.map_or(String::new(), |(name, ..)| format!("{name}: "));
             self.say(Some(at), &format!("{word}{}", words::plain(&message.trim().replace('\n', ", "))))
@@ -271,7 +270,7 @@ impl<'a> Source<'a> {
         Ok(settings)
     }
 
-    /// Takes a step apart into what its load is and what is its own.
+    /// Parses a step, separating its load settings from the keys specific to its kind.
     fn step(&self, span: Range<usize>, mut own: Table<'a>, defaults: &Table<'a>) -> Result<Step> {
         let mut text = |word: &str| match remove(&mut own, word) {
             None => Ok(None),
@@ -330,7 +329,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The settings that a kind of step takes; `None` of no kind.
+/// The load settings that a kind of step accepts; `None` for an unknown kind.
 fn takes(kind: &str) -> Option<&'static [&'static str]> {
     Some(match kind {
         "load" | "search" | "scaling" => &SETTINGS,
@@ -355,7 +354,7 @@ fn takes(kind: &str) -> Option<&'static [&'static str]> {
     })
 }
 
-/// What serde does not see: ranges, and lists that must not be empty.
+/// Validates what serde cannot, such as ranges and non-empty lists. The error is the key and its requirement.
 fn check(kind: &Kind) -> Result<(), (&'static str, String)> {
     let positive = |word, value: f64| {
         let right = format!("must be above 0, not {value}");
@@ -451,7 +450,7 @@ fn remove_entry<'a>(table: &mut Table<'a>, word: &str) -> Option<Entry<'a>> {
     table.remove_entry(word)
 }
 
-/// Puts a word in anew: an equal one would keep its place.
+/// Replaces an entry including its key, because a plain insert would keep the old key's span.
 fn put<'a>(table: &mut Table<'a>, key: Spanned<Cow<'a, str>>, value: Spanned<DeValue<'a>>) {
     remove(table, key.get_ref());
     table.insert(key, value);

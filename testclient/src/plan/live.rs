@@ -1,10 +1,9 @@
-//! What a person sees while load is made: rates and latencies of the last minutes, counts, the time that is left, what
-//! was done to the servers, and what comes next.
+//! The live view of a running load: recent rates and latencies, counts, remaining time, fault events and the next step.
 //!
-//! On a terminal it fills the screen of standard error, a few times a second, and takes it down again however the run
-//! ends; else it is a plain line every few seconds, so that a log stays readable. `q` and Ctrl-C ask for the end: the
-//! run stops, and its report is written. Deliberately not here: making load, and signals; a terminal in this mode sends
-//! none for Ctrl-C.
+//! If stderr is a terminal, the view is full-screen and redrawn a few times a second, and the terminal is restored
+//! however the run ends. Otherwise it prints a plain line every few seconds, which keeps logs readable. `q` and Ctrl-C
+//! stop the run, whose report is still written. Signals are not handled here: in raw mode, Ctrl-C arrives as a key
+//! press.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Stderr};
@@ -30,44 +29,44 @@ use violet_results::words;
 
 /// How often a plain line is printed.
 const LINE_EVERY: Duration = Duration::from_secs(5);
-/// Seconds that are remembered; more than any terminal has columns.
+/// The length of the charts' history; more than any terminal has columns.
 const HISTORY_SECONDS_MAX: usize = 600;
-/// Deeds that are shown at a time.
+/// How many of the latest fault events are shown.
 const HAPPENINGS_SHOWN: usize = 2;
-/// A point of the history.
+/// The time that one chart point covers.
 const POINT_SECONDS: f64 = 1.0;
 
-/// What there is to see of a run at one moment.
+/// The state of a run that the live view displays.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Scene {
-    /// What is running.
+    /// The name of the running phase.
     pub phase: String,
-    /// Its number, from 1.
+    /// The number of the current step, from 1.
     pub phase_number: usize,
-    /// How many there are.
+    /// The number of steps in the plan.
     pub phases: usize,
-    /// How it goes.
+    /// The phase's current counts and latencies.
     pub progress: PhaseProgress,
-    /// What has been done to the servers in this phase so far, in order.
+    /// The fault events of this phase so far, in order.
     pub event_log: Vec<String>,
-    /// What was done to the servers last, before this phase.
+    /// The last fault event before this phase.
     pub last_event: Option<String>,
-    /// What comes after this phase.
+    /// The name of the next step.
     pub next: Option<String>,
     /// Seconds until the whole plan is done, roughly.
     pub plan_left_seconds: Option<f64>,
 }
 
-/// What the person who watches wants.
+/// What the user has requested by keyboard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// Nothing.
+    /// Continue the run.
     GoOn,
-    /// To end the run now and have its report.
+    /// Stop the run and write its report.
     End,
 }
 
-/// The view.
+/// The live view. Dropping it restores the terminal.
 #[derive(Debug)]
 pub struct Live {
     history: History,
@@ -81,26 +80,26 @@ enum Screen {
     Lines { printed: Option<Instant> },
 }
 
-/// The last minutes, a point a second.
+/// The chart data of the last minutes, with one point per second.
 #[derive(Debug, Default)]
 struct History {
     answered_per_second: VecDeque<u64>,
     p99_us: VecDeque<u64>,
-    /// Whether something was done to the servers in that second.
+    /// For each point, whether a fault event occurred in that second.
     is_marked: VecDeque<bool>,
-    /// What was done in this phase, with the second at which it was seen first.
+    /// The fault events of this phase, each with the phase time in seconds at which it was first seen.
     event_log: Vec<(f64, String)>,
-    /// How many of these have been in a point.
+    /// How many entries of `event_log` are already marked in the charts.
     marked: usize,
-    /// Of the phase that is shown.
+    /// The `phase_number` of the last scene, to detect a new step.
     phase_number: usize,
-    /// Where the present point began.
+    /// The counters at the start of the current point.
     since: PhaseProgress,
-    /// Of the latest whole second.
+    /// The rates of the last complete point.
     rates: Rates,
 }
 
-/// Of one second.
+/// Requests per second over one chart point.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Rates {
     offered: f64,
@@ -108,11 +107,11 @@ struct Rates {
     good: f64,
 }
 
-/// Whether the terminal is ours, for a panic anywhere.
+/// Whether the terminal is in full-screen mode. It is global so that the panic hook can restore the terminal.
 static IS_FULL: AtomicBool = AtomicBool::new(false);
 
 impl Live {
-    /// Takes the screen if there is one.
+    /// Enters full-screen mode if stderr is a terminal, and otherwise uses plain lines.
     pub fn start() -> Self {
         let screen = match io::stderr().is_terminal().then(full_screen) {
             Some(Ok(terminal)) => Screen::Full(terminal),
@@ -122,7 +121,7 @@ impl Live {
         Self { history: History::default(), screen, wish: Wish::GoOn }
     }
 
-    /// Shows the state, and returns what the person wants.
+    /// Displays a scene, and returns whether the user has asked to stop.
     pub fn show(&mut self, scene: &Scene) -> Wish {
         let known = self.history.event_log.len();
         self.history.add(scene);
@@ -135,7 +134,7 @@ impl Live {
                 }
             }
             Screen::Lines { printed } => {
-                // What is done to the servers is told at once, not when a line is due.
+                // Fault events are printed at once, without waiting for the next status line.
                 for happening in self.history.event_log.iter().skip(known) {
                     eprintln!("{}", happening_line(scene, happening));
                 }
@@ -162,7 +161,7 @@ fn full_screen() -> io::Result<Terminal<CrosstermBackend<Stderr>>> {
     IS_FULL.store(true, Ordering::Relaxed);
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        // What went wrong must be readable.
+        // Restore the terminal first, so that the panic message is readable.
         give_back();
         before(info);
     }));
@@ -182,7 +181,7 @@ fn give_back() {
     }
 }
 
-/// Whether one of the keys that have come since asks for the end.
+/// Drains the pending key presses, and returns whether one was `q` or Ctrl-C.
 fn is_end_asked() -> bool {
     let mut is_asked = false;
     while event::poll(Duration::ZERO).unwrap_or(false) {
@@ -237,7 +236,7 @@ fn push<T>(history: &mut VecDeque<T>, point: T) {
     history.push_back(point);
 }
 
-/// Something that was done to the servers, as one line of a log.
+/// Formats a fault event as a log line.
 fn happening_line(scene: &Scene, (seconds, what): &(f64, String)) -> String {
     format!(
         "{} ({} of {}), {}: {what}",
@@ -248,7 +247,7 @@ fn happening_line(scene: &Scene, (seconds, what): &(f64, String)) -> String {
     )
 }
 
-/// The time that is left of a plan.
+/// Formats the plan's remaining time.
 fn in_all(seconds: f64) -> String {
     format!("about {} overall", words::about(seconds))
 }
@@ -302,7 +301,7 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
         canaries,
         Style::new().cyan(),
     );
-    // The present second is no point yet.
+    // The history does not include the current second yet.
     let most = history.p99_us.iter().copied().max().unwrap_or(0) as f64 / 1e3;
     let title = format!(
         " p99: now {}, max {} (log scale) ",
@@ -318,7 +317,7 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
     frame.render_widget("q or Ctrl-C stops the run and writes its report".dim(), keys);
 }
 
-/// What was done to the servers: the latest of this phase, else the last before it.
+/// The lines for the latest fault events of this phase, or else for the last earlier one.
 fn done<'a>(scene: &'a Scene, history: &'a History) -> Vec<Line<'a>> {
     let heading = "fault events: ";
     let from = history.event_log.len().saturating_sub(HAPPENINGS_SHOWN);
@@ -372,7 +371,7 @@ fn draw_counts(frame: &mut Frame, area: Rect, progress: &PhaseProgress, rates: &
     frame.render_widget(Paragraph::new(lines), area);
 }
 
-/// The latest points, as many as there is room for.
+/// Draws a sparkline of the latest points that fit, and marks the seconds with fault events.
 fn draw_history(
     frame: &mut Frame,
     area: Rect,
@@ -387,7 +386,7 @@ fn draw_history(
     shown.reverse();
     let inner = block.inner(area);
     frame.render_widget(Sparkline::default().block(block).data(&shown).style(style), area);
-    // On the frame below, because a second without an answer has no bar.
+    // The marks go on the bottom border, because a second without replies has no bar.
     let places = canaries.iter().rev().take(shown.len()).rev().zip(inner.x..);
     for (_, x) in places.filter(|(is_marked, _)| **is_marked) {
         if let Some(cell) = frame.buffer_mut().cell_mut((x, inner.bottom())) {

@@ -14,7 +14,7 @@ use violet_measure::load::course_policy;
 use violet_results::cell::Asked;
 use violet_results::result::Loop;
 
-/// A rest follows cells with so many clients or more, one more for each.
+/// A grid cell is followed by one rest period for each of these client counts that it reaches.
 const REST_FROM_CLIENTS: [usize; 3] = [64, 128, 256];
 /// Bytes in a MiB.
 const MIB: f64 = 1_048_576.0;
@@ -36,7 +36,7 @@ pub fn bulk(course: &mut Course<'_>, step: &Step, kind: &step::Bulk) -> Result<(
             bail!("before repeat {} of {}", repeat + 1, settings.repeats);
         }
         if 0 < repeat {
-            // To write over a data set is other work than to store it.
+            // Overwriting keys is a different workload from inserting them.
             course.wipe(settings.format.format())?;
         }
         fill(course, &step.name, &settings, kind)?;
@@ -49,7 +49,7 @@ pub fn bulk(course: &mut Course<'_>, step: &Step, kind: &step::Bulk) -> Result<(
     Ok(())
 }
 
-/// How many keys make so many bytes of keys and values.
+/// The number of keys whose values add up to about `bytes`.
 fn keys_of(settings: &Settings, bytes: f64) -> Result<u64> {
     let mean = crate::plan::orders::settings::mean_bytes(&settings.value_bytes);
     let mean = mean.context("memory-multiple needs value-bytes whose mean is known, not a file")?;
@@ -74,7 +74,7 @@ fn fill(course: &mut Course<'_>, name: &str, settings: &Settings, kind: &step::B
     );
     let is_whole = stored == settings.keys;
     if kind.may_overflow {
-        // Silence is no refusal.
+        // A timeout does not count as a refusal.
         let is_well = is_whole || (0 < phase.counts.refused && phase.counts.timed_out == 0);
         course.check(&format!("{name}: what does not fit is refused"), Some(is_well), text);
     } else {
@@ -83,8 +83,8 @@ fn fill(course: &mut Course<'_>, name: &str, settings: &Settings, kind: &step::B
     Ok(())
 }
 
-/// One phase for each rate and each number of clients, in turns, so that the repeats of one do not all fall
-/// into the same minute of the machine.
+/// Runs one phase for each rate and client count. Repeats are interleaved, so that a noisy minute on the machine does
+/// not affect all repeats of one phase.
 pub fn load(course: &mut Course<'_>, step: &Step, kind: &step::Load) -> Result<()> {
     if kind.fill {
         fill(course, &format!("{} fill", step.name), &step.settings, &step::Bulk::default())?;
@@ -146,7 +146,7 @@ pub fn grid(course: &mut Course<'_>, step: &Step, kind: &step::Grid) -> Result<(
                 waits_ms: waits_ms(kind, step.settings.format.format()),
                 ..step.settings.clone()
             };
-            // Another load than the cell of that name, and not to be held against it.
+            // The one-key workload gets its own name, so that it is not compared with the normal cell.
             let name = if kind.same_key { format!("{} one key", cell.name()) } else { cell.name() };
             let mut order = course.order(&name, &name, Loop::Closed { clients: cell.clients }, &settings);
             order.work = Work::PutGet { same_key: kind.same_key };
@@ -157,13 +157,13 @@ pub fn grid(course: &mut Course<'_>, step: &Step, kind: &step::Grid) -> Result<(
     Ok(())
 }
 
-/// How patient a cell's clients are: as the course's are, unless the step says otherwise.
+/// The timeout of each attempt in a grid cell: the step's `waits-ms`, or else that of the course's clients.
 fn waits_ms(kind: &step::Grid, format: Format) -> Vec<u64> {
     let of_course = || course_policy(format).waits.iter().map(|wait| wait.as_millis() as u64).collect();
     kind.waits_ms.clone().unwrap_or_else(of_course)
 }
 
-/// How long the servers rest behind a cell: once from 64 clients on, twice from 128, three times from 256.
+/// The idle time after a cell: `rest-seconds` once from 64 clients, twice from 128, and three times from 256.
 pub fn rest_seconds(kind: &step::Grid, clients: usize) -> f64 {
     let times = REST_FROM_CLIENTS.iter().filter(|&&least| least <= clients).count();
     times as f64 * kind.rest_seconds

@@ -1,8 +1,8 @@
 //! The `run` command: plans, which are lists of steps in a TOML file or shipped with the program.
 //!
-//! [`mod@file`] reads a plan, [`course`] does its steps, which have modules of their own, and what was seen is one
-//! [`violet_results::result::RunResult`]. The servers are given, or nodes of violet that the run starts ([`targets`]); the loads
-//! are made here ([`crate::plan::orders::own`]) or by agents on several machines ([`crate::plan::agents`]).
+//! [`mod@file`] parses a plan, and [`course`] runs its steps, which have their own modules, to produce one
+//! [`violet_results::result::RunResult`]. The servers are external, or Violet nodes that the run starts ([`targets`]).
+//! Load comes from this process ([`crate::plan::orders::own`]) or from agents ([`crate::plan::agents`]).
 
 pub mod agents;
 mod arguments;
@@ -39,7 +39,7 @@ use violet_cli_support::text;
 use violet_client::{Format, Refusal};
 use violet_measure::wiping::Wiping;
 
-/// Longest plan.
+/// The size limit of a plan file.
 const PLAN_BYTES_MAX: usize = 4 << 20;
 
 pub use self::arguments::RunPlanArguments;
@@ -67,7 +67,7 @@ use violet_results::result::{LAYOUT, Machine, RunResult};
 use violet_results::table::Table;
 use violet_results::words as figures;
 
-/// Runs the command; whether the run was whole and everything that was checked holds.
+/// Runs the command. Returns whether the run was complete and passed its checks.
 ///
 /// # Errors
 /// Wrong usage or a wrong plan, in one sentence.
@@ -112,7 +112,7 @@ fn print_list() {
     println!("{}", table.text());
 }
 
-/// The plan of this name: a shipped one, or a file. A name with a dot or a slash is a file's.
+/// Returns the display name and text of a built-in plan or plan file. A name with a dot or slash is always a path.
 fn find(name: &str) -> Result<(String, String)> {
     let is_path = name.contains(['/', '.']);
     if let Some(text) = shipped::text(name).filter(|_| !is_path) {
@@ -224,10 +224,10 @@ fn wipe_refusal(servers: &[SocketAddr]) -> Result<Option<String>> {
     Ok(refusal)
 }
 
-/// How own nodes are started, if the binary is named.
+/// The configuration for starting local nodes; `None` without `--violet`.
 fn home(arguments: &RunPlanArguments, plan: &Plan) -> Result<Option<Home>> {
     let Some(violet) = &arguments.violet else { return Ok(None) };
-    // A relative path would be looked for in the search path.
+    // A bare file name would be looked up in `PATH`.
     let whole = violet.canonicalize().with_context(|| format!("--violet {}", violet.display()))?;
     Ok(Some(Home {
         violet: whole,
@@ -239,7 +239,7 @@ fn home(arguments: &RunPlanArguments, plan: &Plan) -> Result<Option<Home>> {
     }))
 }
 
-/// Files with the lengths of values are read long after the start, and must be there then.
+/// Checks the `value-bytes` files up front, because a step may read them long after the start.
 fn check_files(plan: &Plan) -> Result<()> {
     let mut checked: Vec<&ValueBytes> = Vec::new();
     for step in &plan.steps {
@@ -252,7 +252,7 @@ fn check_files(plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Drills on own nodes leave the first alone, so they need one more than they have victims.
+/// Checks that the cluster has more nodes than any `faults` step has victims, because the first node is spared.
 fn check_victims(plan: &Plan) -> Result<()> {
     for step in &plan.steps {
         if let Kind::Faults(kind) = &step.kind
@@ -269,7 +269,7 @@ fn check_victims(plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// What a plan needs is known before anything is started.
+/// Checks that the plan has the servers or the binary that it needs, before anything is started.
 fn check_needs(plan: &Plan, has_servers: bool, has_binary: bool) -> Result<()> {
     if !has_servers && !has_binary {
         bail!("specify the servers with --servers or VIOLET_SERVERS, or the violet binary with --violet");
@@ -311,14 +311,14 @@ fn first_result(
     }
 }
 
-/// What tells one build of the binary from another.
+/// A SHA-256 prefix that identifies the build of a binary.
 fn fingerprint(binary: &Path) -> Result<String> {
     let bytes = fs::read(binary).with_context(|| format!("--violet {}", binary.display()))?;
     let digest = Sha256::digest(bytes);
     Ok(format!("sha256 {}", digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>()))
 }
 
-/// What each step does, and how its load is made as far as that is not usual.
+/// The settings to record in the result: the cluster's, and each step's parameters and non-default load settings.
 fn settings_of(plan: &Plan) -> BTreeMap<String, String> {
     let usual = serde_json::to_value(Settings::default()).unwrap_or_default();
     let mut all = BTreeMap::from([
@@ -344,7 +344,7 @@ fn settings_of(plan: &Plan) -> BTreeMap<String, String> {
     all
 }
 
-/// Judges, prints the end, and writes the files.
+/// Checks the thresholds, prints the summary and writes the reports. Returns whether the run passed.
 fn finish(arguments: &RunPlanArguments, result: &mut RunResult, thresholds: &[Threshold]) -> Result<bool> {
     let found = thresholds::check_all(thresholds, result);
     result.checks.extend(found);

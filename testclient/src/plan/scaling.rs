@@ -1,9 +1,9 @@
 //! The step `scaling`: fresh clusters of several sizes, each several times, at the same offered rate and at full
 //! throughput, with what their processes used.
 //!
-//! All nodes share one machine, and so does the load: more nodes cannot bring more throughput than the machine has
-//! processors for. The honest quantity is what a request costs against the number of nodes. Sizes beyond what the
-//! machine bears are asked of the simulator, which counts datagrams, not time.
+//! All nodes and the load generator share one machine, so its CPUs cap the throughput. The meaningful figure is the
+//! cost per request by node count. Sizes too large for the machine run in the simulator, which counts datagrams, not
+//! time.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use violet_results::reports::scaling::{HONEST, table};
 use violet_results::result::{Loop, Phase};
 
-/// Fewer repeats say nothing about spread.
+/// The minimum number of repeats per cluster size. Fewer would not show the variance.
 const REPEATS_MIN: usize = 3;
 /// Clients of the first fill.
 const FILL_CLIENTS: usize = 32;
@@ -97,7 +97,7 @@ fn one(course: &mut Course<'_>, step: &Step, kind: &step::Scaling, nodes: usize)
     Ok(())
 }
 
-/// Asks the simulator about sizes beyond this machine.
+/// Runs the simulator for the cluster sizes in `simulated`, and records a check for each.
 fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result<()> {
     if kind.simulated.is_empty() {
         return Ok(());
@@ -128,7 +128,7 @@ fn simulate(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Resul
     Ok(())
 }
 
-/// Runs the simulator: whether it found nothing wrong, and what it said.
+/// Runs `violet sim`. Returns whether it exited successfully, and its stdout.
 fn sim(course: &Course<'_>, arguments: &[&str]) -> Result<(bool, String)> {
     let home = course
         .home
@@ -144,7 +144,7 @@ fn sim(course: &Course<'_>, arguments: &[&str]) -> Result<(bool, String)> {
     Ok((output.status.success(), said))
 }
 
-/// What one request takes, by the node that it asks: the coordinator, another replica, any other node.
+/// Datagrams per request, indexed by the node that receives it: the coordinator, another replica, any other node.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct DatagramsPerRequest {
     put: [f64; 3],
@@ -152,7 +152,7 @@ struct DatagramsPerRequest {
 }
 
 impl DatagramsPerRequest {
-    /// Reads the table of `violet sim --count`, of whose last two columns the first is all datagrams.
+    /// Parses the table of `violet sim --count`, whose second-last column is the datagram total.
     fn parse(text: &str) -> Option<Self> {
         let all = |row: &str| -> Option<f64> {
             let line = text.lines().find_map(|line| line.strip_prefix(row))?;
@@ -168,7 +168,7 @@ impl DatagramsPerRequest {
         })
     }
 
-    /// A PUT and a GET to a random one of so many nodes, three of which hold each key.
+    /// The mean datagrams per PUT and per GET sent to a random one of `nodes` nodes, with three replicas per key.
     fn at(&self, nodes: usize) -> (f64, f64) {
         let outsiders = nodes.saturating_sub(3) as f64;
         let mean = |of: &[f64; 3]| (of[0] + 2.0 * of[1] + outsiders * of[2]) / (3.0 + outsiders);

@@ -1,7 +1,6 @@
 //! The step `search`: at which rate the servers are saturated, and from which on they are overwhelmed.
 //!
-//! The search is the load engine's ([`violet_measure::search`]); its steps are made like all loads of a plan, so by
-//! agents, too.
+//! The algorithm is in [`violet_measure::search`]. Each rate runs as a normal phase of the plan, so agents can generate it.
 
 use super::course::Course;
 use super::step::{self, Step};
@@ -11,7 +10,7 @@ use violet_measure::load::PhasePlan;
 use violet_measure::search::{Found, SearchPlan, search_with};
 use violet_results::result::{Loop, Phase};
 
-/// Tries rates until one is too much.
+/// Raises the rate until the servers are overwhelmed.
 pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Search) -> Result<()> {
     let arrivals = step.settings.arrivals;
     let plan = SearchPlan {
@@ -38,8 +37,8 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Search) -> Result<
     Ok(())
 }
 
-/// Drops steps that the generator spoiled and that were made once more: as repeats of the others they would change what
-/// reports say of the rate, and so the peak.
+/// Drops the phases from index `first` on that the search reran because the generator was the limit. Reports would
+/// treat them as repeats, which would distort that rate's figures and the peak.
 fn keep_found(phases: &mut Vec<Phase>, first: usize, found: &Found) {
     let made = phases.split_off(first);
     let is_found = |phase: &Phase| found.phases.iter().any(|found| found.at_seconds == phase.at_seconds);

@@ -1,8 +1,7 @@
 //! What a plan can hold: its steps, and the settings of the loads in them.
 //!
-//! Each field is one word of the file, with dashes for underscores; its comment is its documentation. What a step
-//! does not say about its load comes from the plan's `[defaults]`, and what these do not say from the
-//! [`Settings::default`].
+//! Each field is a TOML key, with dashes for underscores, and its comment documents that key. Load settings that a step
+//! omits come from the plan's `[defaults]`, and then from [`Settings::default`].
 
 use std::str::FromStr;
 
@@ -16,22 +15,22 @@ use violet_results::cell::Cell;
 /// A whole plan.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What it is called.
+    /// The plan's name in results and in the path of its directory.
     pub name: String,
     /// What it is for, in a sentence or a few.
     pub description: String,
     /// The cluster that it starts, unless servers are given.
     pub cluster: ClusterSettings,
-    /// Repeats a run; drawn when neither the plan nor the command line says.
+    /// The random seed. A fresh one is used if neither the plan nor the command line sets it.
     pub seed: Option<u64>,
     /// Statements about the result that decide the exit code, such as `p99 < 20 ms in R16`.
     pub thresholds: Vec<String>,
-    /// In the order in which they are done.
+    /// The steps, in execution order.
     pub steps: Vec<Step>,
 }
 
 impl Plan {
-    /// What the loads of the steps are called, or begin with.
+    /// The names, or name prefixes, of the phases that the steps produce.
     fn load_names(&self) -> Vec<String> {
         let names = |step: &Step| match &step.kind {
             Kind::Grid(kind) => kind.cells.iter().map(|cell| cell.0.name()).collect(),
@@ -43,10 +42,10 @@ impl Plan {
         self.steps.iter().flat_map(names).collect()
     }
 
-    /// Whether some step can make a load of this name, such as `open 200/s` of a step `open`.
+    /// Checks that some step can produce a phase of this name, such as `open 200/s` from a step `open`.
     ///
     /// # Errors
-    /// What would be right.
+    /// No step matches. The message suggests valid names.
     pub fn check_load(&self, name: &str) -> Result<()> {
         let names = self.load_names();
         let is_of = |known: &String| {
@@ -62,7 +61,7 @@ impl Plan {
     }
 }
 
-/// The words that stand before the first table of a plan.
+/// The top-level keys of a plan, before its first table.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Head {
@@ -83,7 +82,7 @@ pub struct Head {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct ClusterSettings {
-    /// How many.
+    /// The number of nodes.
     pub nodes: usize,
     /// Settings of every node, NAME=VALUE; see `violet serve --help`.
     pub settings: Vec<String>,
@@ -100,13 +99,13 @@ impl Default for ClusterSettings {
 /// One step.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// What it is called in results; the word of its kind when the plan gives none.
+    /// The step's name in results. It defaults to the value of `do`.
     pub name: String,
-    /// Where it stands, `FILE:LINE`.
+    /// The step's source location, `FILE:LINE`.
     pub place: String,
-    /// What is done.
+    /// The kind of step, with its parameters.
     pub kind: Kind,
-    /// How its loads are made.
+    /// The step's load settings, merged with the defaults.
     pub settings: Settings,
 }
 
@@ -119,13 +118,13 @@ pub enum Kind {
     Load(Load),
     /// Closed loops in the manner of the graders.
     Grid(Grid),
-    /// Saturation and the overwhelmed point.
+    /// Searches for the rates at which the servers saturate and are overwhelmed.
     Search(Search),
     /// Writes the whole data set.
     Bulk(Bulk),
     /// Fills the cluster until it is out of space.
     Capacity(Capacity),
-    /// Treats servers badly under load.
+    /// Injects faults under load.
     Faults(Faults),
     /// Fresh clusters of several sizes.
     Scaling(Scaling),
@@ -136,7 +135,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The words of the step that are not about how its load is made, as they stand in results.
+    /// The parameters specific to this kind of step, as JSON for the result.
     pub fn words(&self) -> serde_json::Value {
         let words = match self {
             Self::Conformance(kind) => serde_json::to_value(kind),
@@ -188,14 +187,12 @@ pub struct Load {
 pub struct Grid {
     /// `S16`, `R64`, `Z4`, …: all clients ask the first server, a random one, or one that holds the key.
     pub cells: Vec<CellName>,
-    /// Seconds of rest behind each cell with 64 or more clients, twice as long from 128 on and three times from 256 on,
-    /// as the grader of 2016 takes them.
+    /// Idle seconds after each cell with 64 or more clients, doubled from 128 and tripled from 256, as in the 2016 grader.
     pub rest_seconds: f64,
     /// Whether each client keeps to one key, as in the first evaluations of 2019, instead of a new one in each loop.
     pub same_key: bool,
-    /// How long each try waits for an answer, in milliseconds, as many tries as numbers. Without it clients are as
-    /// patient as the course's of that format, whatever the other steps' are; that is less than an answer takes from
-    /// far away.
+    /// The timeout of each attempt, in milliseconds. The default is that of the course's clients for this format,
+    /// regardless of `[defaults]`, and is too short for distant servers.
     pub waits_ms: Option<Vec<u64>>,
 }
 
@@ -225,7 +222,7 @@ pub struct Bulk {
     pub clients: usize,
     /// The data set as a multiple of `of-memory-mib`: replaces `keys`.
     pub memory_multiple: Option<f64>,
-    /// The memory that is meant, replicas not counted.
+    /// The memory size that `memory-multiple` refers to, not counting replication.
     pub of_memory_mib: u64,
     /// Whether servers may refuse what does not fit into their memory.
     pub may_overflow: bool,
@@ -253,7 +250,7 @@ impl Default for Capacity {
     }
 }
 
-/// Ways to treat servers badly.
+/// The faults that a plan can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
@@ -265,12 +262,12 @@ pub enum Fault {
     Suspend,
     /// One server after the other is killed and started again.
     Rolling,
-    /// One server stands still half of the time, 10 ms on, 10 ms off.
+    /// One server is paused for 10 ms of every 20 ms.
     BadNode,
 }
 
 impl Fault {
-    /// As plans write it.
+    /// The fault's name in plans.
     pub fn word(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -286,33 +283,33 @@ impl Fault {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Faults {
-    /// What is done to them.
+    /// The fault to inject.
     pub fault: Fault,
-    /// To how many at once; the first server of the list is never touched. Rolling takes as many in all.
+    /// How many servers fail: all at once, or in turn for `rolling`. The first server of the list is always spared.
     #[serde(default = "one")]
     pub nodes: usize,
-    /// Requests a second of the open loop that goes on.
+    /// The rate of the open-loop load, in requests per second.
     #[serde(default = "fault_rate")]
     pub rate: f64,
-    /// Seconds of load before.
+    /// Seconds of load before the fault.
     #[serde(default = "five")]
     pub seconds_before: f64,
-    /// Seconds that servers are stopped, bad, or away before they are started again.
+    /// Seconds for which the victims are paused, slow or down.
     #[serde(default = "ten")]
     pub seconds_down: f64,
-    /// Seconds of load after.
+    /// Seconds of load after the fault.
     #[serde(default = "ten")]
     pub seconds_after: f64,
-    /// How long wrong answers may go on after the load before they count as lasting, in seconds.
+    /// Seconds after the load within which all reads must become correct.
     #[serde(default = "settle")]
     pub settle_seconds: f64,
     /// Whether killed servers are started again, empty unless the cluster has `data`. Only for a cluster that the plan has started.
     #[serde(default)]
     pub restart: bool,
-    /// Whether a wrong answer on the way is a failure, even if all is right in the end.
+    /// Whether a transient wrong reply fails the step, even if all keys are correct in the end.
     #[serde(default = "yes")]
     pub strict: bool,
-    /// How many keys, in hundredths, may be lost without a failure: more servers than replicas may die.
+    /// The percentage of keys that may be lost, for faults that can kill all replicas of a key.
     #[serde(default)]
     pub lost_percent_max: f64,
 }
@@ -345,13 +342,13 @@ fn fault_rate() -> f64 {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Scaling {
-    /// The sizes.
+    /// The cluster sizes to measure.
     pub nodes: Vec<usize>,
-    /// The open loop at each size: the same work, so that its cost can be compared.
+    /// The open-loop rate in requests per second. It is the same for every size, so that costs are comparable.
     pub rate: f64,
-    /// The closed loop at each size, for throughput; 0 for none.
+    /// The clients of the closed loop that measures throughput at each size; 0 skips it.
     pub clients: usize,
-    /// Sizes for which the simulator is asked what a request takes.
+    /// The cluster sizes for which the simulator gives the datagrams per request.
     pub simulated: Vec<usize>,
 }
 
@@ -370,7 +367,7 @@ pub struct Wipe {}
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Pause {
-    /// How long.
+    /// The length of the pause.
     pub pause_seconds: f64,
 }
 

@@ -1,7 +1,7 @@
-//! The servers of a run: given ones, or nodes that the run starts on loopback and ends with itself.
+//! The servers of a run: external ones, or nodes that the run starts on loopback and stops when it ends.
 //!
-//! Given servers can be any that speak the protocol. Before each step the run looks which of them answer. So it names a
-//! wrong line of a list or a server that has died at once, and goes on with the others.
+//! External servers may be any implementation of the protocol. The run checks their liveness before each step, so it
+//! reports a wrong address or a dead server at once, and continues with the others.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ pub enum TargetServers {
 }
 
 impl TargetServers {
-    /// All of them, whether they live or not.
+    /// The addresses of all servers, alive or not.
     pub fn servers(&self) -> &[SocketAddr] {
         match self {
             Self::Given(servers) => servers,
@@ -25,7 +25,7 @@ impl TargetServers {
         }
     }
 
-    /// What is left of them while other nodes are started: own ones end, since those need their ports.
+    /// Makes room for a new local cluster: stops our own nodes to free their ports, and keeps external servers.
     pub fn beside_new_nodes(self) -> Option<Self> {
         match self {
             Self::Given(_) => Some(self),
@@ -33,7 +33,7 @@ impl TargetServers {
         }
     }
 
-    /// Their processes, if they are our own.
+    /// The PIDs of the nodes that this run started; `None` for external servers.
     pub fn own_pids(&self) -> Option<Vec<u32>> {
         match self {
             Self::Given(_) => None,

@@ -1,8 +1,8 @@
-//! Messages about words in plans.
+//! Error messages for invalid keys and values in plans.
 
 pub use violet_cli_support::words::instead;
 
-/// What serde says of a value of another type, as people say it; else the message as it is.
+/// Rewords serde's "invalid type" error in plain language. Other messages are returned unchanged.
 pub fn plain(message: &str) -> String {
     let parts = message.strip_prefix("invalid type: ").and_then(|rest| rest.split_once(", expected "));
     let Some((found, expected)) = parts else { return message.to_owned() };

@@ -1,4 +1,4 @@
-//! The agent: waits for a pool, and makes the loads that it orders.
+//! The `agent` command: accepts a TCP connection from an `AgentPool`, and generates the load that it requests.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -23,21 +23,21 @@ use crate::plan::orders::{CheckOrder, Loader};
 use violet_measure::load::PhaseProgress;
 use violet_results::result::Machine;
 
-/// How long a greeting may take.
+/// The read timeout of the handshake, and the write timeout of the connection.
 const GREETING_MAX: Duration = Duration::from_secs(5);
-/// Longest greeting in bytes.
+/// The size limit of the handshake message, which is read before authentication.
 const GREETING_BYTES_MAX: u32 = 4_096;
-/// How often the listener looks whether it shall end.
+/// The polling interval for new connections, the stop flag and the busy flag.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long a pool waits for the one before it to be gone; less than it waits for its welcome.
+/// How long a new pool waits for the previous run to finish. It is shorter than the pool's handshake timeout.
 const HANDOVER_MAX: Duration = Duration::from_secs(2);
-/// Connections at a time, strangers included.
+/// The limit on concurrent connections, including unauthenticated ones.
 const CONNECTIONS_MAX: usize = 16;
-/// No phase may begin later than this: such an order is a mistake.
+/// A phase whose start is further in the future than this is rejected as a mistake.
 const START_MAX: Duration = Duration::from_secs(60);
 /// Longest token in bytes.
 const TOKEN_BYTES_MAX: usize = 1_024;
-/// Longest file with a token: white space around it does not count.
+/// The size limit of the token file, which leaves room for white space around the token.
 const TOKEN_FILE_BYTES_MAX: usize = 4_096;
 
 /// Options of `agent`.
@@ -52,10 +52,10 @@ pub struct AgentArguments {
     pub token_file: Option<PathBuf>,
 }
 
-/// Reads a token; white space around it does not count.
+/// Reads the token from a file, and trims the white space around it.
 ///
 /// # Errors
-/// A sentence that names the file.
+/// The file is unreadable, or the token is too short or too long.
 pub fn read_token(path: &Path) -> Result<String> {
     let text = text::read(path, TOKEN_FILE_BYTES_MAX).map_err(|why| anyhow!("--token-file {why}"))?;
     let token = text.trim();
@@ -114,7 +114,7 @@ pub fn serve(listener: &TcpListener, token: Option<&str>, stop: &Stop) -> io::Re
                             println!("run for {peer} ended{how}");
                         }
                         Ok(None) => println!("refused the connection from {peer}"),
-                        // Strangers may send anything.
+                        // An unauthenticated peer may send anything, so this is not fatal.
                         Err(error) => println!("handshake with {peer} failed: {error}"),
                     }
                     connections.fetch_sub(1, Ordering::Relaxed);
@@ -128,7 +128,7 @@ pub fn serve(listener: &TcpListener, token: Option<&str>, stop: &Stop) -> io::Re
     Ok(())
 }
 
-/// The right to make load, which one pool has at a time.
+/// The exclusive right to generate load. Dropping it clears the agent's busy flag.
 struct Turn<'a>(&'a AtomicBool);
 
 impl Drop for Turn<'_> {
@@ -137,8 +137,8 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// Whether the right to make load is free, or becomes so at once: the run before may be over for its pool and not yet
-/// here.
+/// Tries for [`HANDOVER_MAX`] to acquire the busy flag, and returns whether it did. The agent may still be cleaning up
+/// after a run whose pool has already finished.
 fn takes_turn(is_busy: &AtomicBool) -> bool {
     let until = Instant::now() + HANDOVER_MAX;
     while is_busy.swap(true, Ordering::Acquire) {
@@ -150,7 +150,7 @@ fn takes_turn(is_busy: &AtomicBool) -> bool {
     true
 }
 
-/// Exchanges greetings; `None` if the pool was refused.
+/// Performs the handshake. Returns `None` if the pool was refused.
 fn greet<'a>(
     mut stream: &TcpStream,
     token: Option<&str>,
@@ -198,13 +198,13 @@ fn greet<'a>(
     Ok(turn)
 }
 
-/// Compares in a time that does not say how much is right.
+/// Compares tokens in a time that does not reveal how many bytes match.
 fn is_equal(left: &str, right: &str) -> bool {
     let differences = left.bytes().zip(right.bytes()).fold(0, |sum, (left, right)| sum | (left ^ right));
     left.len() == right.len() && differences == 0
 }
 
-/// What is left to do for the thread that makes load.
+/// A request queued for the load thread. `Run` carries its start time in Unix nanoseconds.
 enum Task {
     Run(Box<crate::plan::orders::Order>, u64),
     Check(Box<CheckOrder>),
@@ -217,10 +217,10 @@ fn say(writer: &Writer, message: &FromAgent) -> io::Result<()> {
     send(&mut *writer.lock().unwrap_or_else(PoisonError::into_inner), message)
 }
 
-/// Takes orders until the connection ends, and cleans up behind them.
+/// Executes a pool's requests until the connection ends, and then removes the test keys that are marked for removal.
 fn work(stream: &TcpStream, agent_stop: &Stop) -> io::Result<()> {
     let writer: Writer = Arc::new(Mutex::new(stream.try_clone()?));
-    // Of this connection: its end stops the load, whatever that does at the moment.
+    // Each connection has its own stop flag, so that a disconnect stops any running load.
     let stop = Stop::default();
     let (tasks, queue) = mpsc::channel();
     let (reader, answers, phase_stop) = (stream.try_clone()?, Arc::clone(&writer), stop.clone());
@@ -253,7 +253,7 @@ fn pass_on(from: &Stop, to: &Stop) {
     }
 }
 
-/// Answers what cannot wait, and hands on what can.
+/// Reads the pool's messages. Handles `Clock`, `Machine` and `Stop` at once, and queues tasks for the load thread.
 fn listen(mut stream: TcpStream, writer: &Writer, stop: &Stop, tasks: &Sender<Task>) {
     let ticks = Ticks::now();
     while let Ok(message) = receive::<ToAgent>(&mut stream) {
@@ -319,7 +319,7 @@ fn carry_out(loader: &mut OwnLoader, queue: &Receiver<Task>, writer: &Writer, st
     Ok(())
 }
 
-/// Sleeps until a moment of this clock: coarsely, as long as the end may be asked for, and then to the point.
+/// Sleeps until a local wall-clock time. `stop` can interrupt all but the last [`LOOK`], which is one precise sleep.
 fn sleep_exactly(stop: &Stop, at_unix_nanos: u64) {
     let left = || Duration::from_nanos(at_unix_nanos.saturating_sub(clock::unix_nanos()));
     stop.sleep(left().saturating_sub(LOOK));

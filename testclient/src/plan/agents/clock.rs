@@ -1,40 +1,40 @@
-//! How far another clock is from ours, by the best of several round trips (Cristian 1989).
+//! Estimates the offset of an agent's clock from several round trips (Cristian 1989).
 //!
-//! The answer was written somewhere between question and reply; the middle is the best guess, and half the round
-//! trip is how wrong it can be. Of several the shortest round trip is the one to believe.
+//! The agent reads its clock between request and reply. The midpoint is the best estimate, and its error is at most
+//! half the RTT, so the sample with the shortest RTT is used.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 
-/// So many questions are asked.
+/// The number of round trips per offset measurement.
 pub const QUESTIONS: usize = 16;
-/// Loads that shall start together must not be further apart than this: beyond it, an agent is refused.
+/// An agent whose offset is more uncertain than this is refused, because loads must start together.
 pub const ERROR_MAX: Duration = Duration::from_millis(100);
-/// A clock that is further away than this is worth a warning. It is corrected, but the agent's own logs will not fit.
+/// A larger offset causes a warning. Start times are corrected for it, but the agent's own logs are not.
 pub const OFFSET_NOTABLE: Duration = Duration::from_millis(500);
 
-/// Another clock, as seen from here.
+/// The estimated offset of an agent's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offset {
-    /// That clock minus ours.
+    /// The agent's clock minus the local one.
     pub nanos: i128,
-    /// By how much that can be wrong.
+    /// The error bound of `nanos`: half the RTT.
     pub error: Duration,
 }
 
-/// One question: ours when it was sent, theirs, and ours when the answer was here.
+/// The timestamps of one clock request, in Unix nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct RoundTrip {
-    /// In nanoseconds, by our clock.
+    /// The local time at which the request was sent.
     pub asked: u64,
-    /// In nanoseconds, by theirs.
+    /// The agent's time in its reply.
     pub theirs: u64,
-    /// In nanoseconds, by our clock.
+    /// The local time at which the reply arrived.
     pub answered: u64,
 }
 
-/// The best guess from these; `None` from none.
+/// Estimates the offset from the shortest round trip; `None` if `trips` is empty.
 pub fn best(trips: &[RoundTrip]) -> Option<Offset> {
     let trip = trips.iter().min_by_key(|trip| trip.answered.saturating_sub(trip.asked))?;
     let half = trip.answered.saturating_sub(trip.asked) / 2;
@@ -43,15 +43,15 @@ pub fn best(trips: &[RoundTrip]) -> Option<Offset> {
 }
 
 impl Offset {
-    /// A moment of our clock, by the other one.
+    /// Converts a local time to the agent's clock.
     pub fn theirs(&self, ours_unix_nanos: u64) -> u64 {
         u64::try_from(i128::from(ours_unix_nanos) + self.nanos).unwrap_or(0)
     }
 
-    /// What to say about it; `Err` if it is not good enough for a common start.
+    /// Checks that the offset allows a synchronized start. Returns a warning if it exceeds [`OFFSET_NOTABLE`].
     ///
     /// # Errors
-    /// Why the agent cannot take part.
+    /// The error bound exceeds [`ERROR_MAX`].
     pub fn judge(&self, agent: &str) -> Result<Option<String>> {
         let (ms, error_ms) = (self.nanos as f64 / 1e6, self.error.as_secs_f64() * 1e3);
         if ERROR_MAX < self.error {

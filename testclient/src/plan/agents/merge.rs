@@ -1,13 +1,13 @@
-//! The phases of several agents as one.
+//! Merges the results that several agents return for one phase.
 //!
-//! They began together, so their seconds are the same seconds. Counts and histograms add up. Of a second's latency only
-//! three percentiles are kept, which do not add up: the merged median is the mean weighted by answers, and p99 and
-//! longest are the largest of the agents', so the merged p99 of a *second* is an upper bound. The percentiles of the
-//! whole phase come from histograms and are exact.
+//! The agents start together, so their per-second rows line up. Counts and histograms are summed. A per-second row has
+//! only three percentiles, which cannot be summed: the merged median is the mean weighted by replies, and p99 and
+//! maximum are the largest of any agent. The merged p99 of a *second* is therefore an upper bound. The percentiles of
+//! the whole phase come from histograms and are exact.
 
 use violet_results::result::{InWindow, Loop, Phase, Second, ServerShare};
 
-/// Adds up the parts of one phase, which have their agents' names; `None` of none.
+/// Merges pairs of agent name and phase result; `None` if `parts` is empty.
 pub fn merge(parts: Vec<(String, Phase)>) -> Option<Phase> {
     let mut parts = parts.into_iter();
     let (name, mut sum) = parts.next()?;

@@ -1,4 +1,4 @@
-//! What agents and pools say to each other: JSON, each message behind its length in four bytes, the largest first.
+//! The protocol between pool and agent: JSON messages, each with a four-byte big-endian length prefix.
 
 use std::io::{self, ErrorKind, Read, Write};
 
@@ -9,103 +9,103 @@ use crate::plan::orders::{CheckOrder, Checked, Order};
 use violet_measure::load::PhaseProgress;
 use violet_results::result::{Machine, Phase};
 
-/// Of the messages. Both sides must speak the same.
+/// The version of the agent protocol. Pool and agent must have the same one.
 pub const PROTOCOL: u32 = 3;
-/// Longest message in bytes; a phase of a day with a hundred servers is a hundredth of it.
+/// The size limit of a message. The result of a day-long phase with 100 servers takes a hundredth of it.
 const MESSAGE_BYTES_MAX: u32 = 256 << 20;
 
-/// From the pool.
+/// A message from the pool to an agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub enum ToAgent {
-    /// The first message.
+    /// Opens the handshake.
     Hello {
-        /// [`PROTOCOL`].
+        /// The pool's [`PROTOCOL`] version.
         protocol: u32,
-        /// Of the program.
+        /// The pool's release version.
         version: String,
-        /// What the agent's token file holds, if it has one.
+        /// The shared secret, which must match the agent's token if it has one.
         token: Option<String>,
     },
-    /// What time is it?
+    /// Requests the agent's wall-clock time.
     Clock,
-    /// Make this phase, from this moment of the agent's own clock on, in nanoseconds from 1970.
+    /// Runs a load phase at a given time.
     Run {
-        /// The phase.
+        /// This agent's share of the phase.
         order: Box<Order>,
-        /// When.
+        /// The start time, by the agent's clock.
         at_unix_nanos: u64,
     },
     /// Run these stages of `check`.
     Check {
-        /// Which, and against which servers.
+        /// The stages and the servers to test.
         order: Box<CheckOrder>,
     },
-    /// How has your machine been since the greeting?
+    /// Requests the load average, and the CPU steal since the handshake.
     Machine,
-    /// The servers were emptied.
+    /// Discards the expected values of all keys, because the servers may no longer have them.
     Forget,
     /// End the phase early.
     Stop,
 }
 
-/// From an agent.
+/// A message from an agent to the pool.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub enum FromAgent {
-    /// The answer to a right greeting.
+    /// Accepts the handshake.
     Welcome {
-        /// [`PROTOCOL`].
+        /// The agent's [`PROTOCOL`] version.
         protocol: u32,
-        /// Of the program.
+        /// The agent's release version.
         version: String,
-        /// Where it runs.
+        /// The agent's host.
         machine: Machine,
     },
-    /// The answer to a wrong one.
+    /// Rejects the handshake.
     Refused {
-        /// What is wrong, and what would be right.
+        /// The reason, for the user.
         why: String,
     },
     /// The answer to [`ToAgent::Clock`], in nanoseconds from 1970.
     Clock {
-        /// Now.
+        /// The agent's wall-clock time.
         unix_nanos: u64,
     },
-    /// How a phase goes.
+    /// A periodic report on the running phase.
     #[serde(rename = "glimpse")]
     Progress {
-        /// Its state.
+        /// The current counts and latencies.
         #[serde(rename = "glimpse")]
         progress: PhaseProgress,
     },
     /// The phase is over.
     Done {
-        /// What was seen.
+        /// The phase's measurements.
         phase: Box<Phase>,
         /// What was wrong with answers, one sentence each.
         faults: Vec<String>,
     },
-    /// How stages of `check` go.
+    /// Progress of the running `check` stages.
     Stage {
-        /// What there is to say.
+        /// The start or result of a stage.
         checked: Checked,
     },
     /// The stages are over.
     StagesDone {
-        /// Why they were not run to the end, if so.
+        /// The error that ended the stages early, if any.
         why: Option<String>,
     },
     /// The answer to [`ToAgent::Machine`].
     Machine {
         /// Its one-minute load average now.
         load_average: Option<f64>,
-        /// Share of processor time that the hypervisor gave to others since the greeting.
+        /// The fraction of CPU time that the hypervisor stole since the handshake.
         steal_share: Option<f64>,
     },
-    /// The phase could not be made.
+    /// The phase could not be run.
     Failed {
-        /// Why.
+        /// The error message.
         why: String,
     },
 }
@@ -113,12 +113,12 @@ pub enum FromAgent {
 /// Sends a message.
 ///
 /// # Errors
-/// The connection's.
+/// An I/O error, or the message is too long.
 pub fn send(stream: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
     let bytes = serde_json::to_vec(message)?;
     let length = u32::try_from(bytes.len()).ok().filter(|&length| length <= MESSAGE_BYTES_MAX);
     let length = length.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "message too long"))?;
-    // In one piece: two small writes would wait for each other's acknowledgement.
+    // Use one write: a second small one could wait for the ACK of the first.
     let framed = [length.to_be_bytes().as_slice(), &bytes].concat();
     stream.write_all(&framed)?;
     stream.flush()
@@ -127,12 +127,12 @@ pub fn send(stream: &mut impl Write, message: &impl Serialize) -> io::Result<()>
 /// Receives a message.
 ///
 /// # Errors
-/// The connection's, its end included; and what is no message.
+/// An I/O error, a closed connection, or an oversized or malformed message.
 pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<T> {
     receive_up_to(stream, MESSAGE_BYTES_MAX)
 }
 
-/// As [`receive`], from a stranger, whose message must not make us take much memory.
+/// Receives a message of at most `bytes_max`, which bounds the memory that an unauthenticated peer can claim.
 ///
 /// # Errors
 /// As [`receive`].
@@ -152,7 +152,7 @@ pub fn receive_up_to<T: DeserializeOwned>(stream: &mut impl Read, bytes_max: u32
     serde_json::from_slice(&bytes).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
-/// The end of a connection in words for people.
+/// Rewords an unexpected EOF as "connection closed".
 fn plain_end(error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof => io::Error::new(ErrorKind::UnexpectedEof, "connection closed"),

@@ -1,13 +1,13 @@
-//! Load from several machines at once: agents that wait for orders over TCP, and the pool that gives them.
+//! Distributed load generation: agents that listen on TCP, and the pool that controls them.
 //!
-//! An agent makes load wherever it is told to, so it is a weapon in wrong hands. It listens on loopback unless told
-//! otherwise, and elsewhere only with a token, which the pool must know. It serves one run at a time, and stops as soon
-//! as the connection that ordered the load is gone. Nothing is encrypted: the token keeps strangers out, but not an
-//! attacker who reads the wire. Across networks that are not yours, use a tunnel (`ssh -L`).
+//! An agent sends load to any address that it is given, so it could be abused for an attack. It listens on loopback by
+//! default, and elsewhere only with a token, which the pool must know. It serves one run at a time, and stops the load
+//! as soon as the pool disconnects. Nothing is encrypted, so the token does not protect against an eavesdropper. On
+//! untrusted networks, use a tunnel (`ssh -L`).
 //!
-//! Both sides greet each other with the version of this protocol ([`message`]). The pool measures how far each clock is
-//! from its own ([`clock`]), and tells all agents to begin at the same moment, each in its own time. In the end it adds
-//! up what they return ([`merge`]). An agent that is lost is named, the others go on, and the result is not whole.
+//! The handshake compares protocol versions ([`message`]). The pool measures each agent's clock offset ([`clock`]), and
+//! sends all agents the same start time, converted to their clocks. It then merges their results ([`merge`]). If an
+//! agent is lost, the run reports it, continues with the others, and marks the result as incomplete.
 
 mod agent;
 mod clock;

@@ -1,4 +1,4 @@
-//! The pool: agents that make the loads of a plan together.
+//! The controlling side of the agent protocol: distributes a plan's load over agents and collects their results.
 
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -16,15 +16,15 @@ use anyhow::{Context, Result, anyhow, bail};
 use violet_measure::load::PhaseProgress;
 use violet_results::result::{Machine, Phase};
 
-/// How long a connection and a greeting may take.
+/// The timeout for connecting, for writes, and for replies that an agent sends at once.
 pub(super) const GREETING_MAX: Duration = Duration::from_secs(5);
-/// From the order of a phase to its beginning, and what is added for each agent's error.
+/// The delay between sending a phase to the agents and its start. Twice the largest clock error is added.
 const LEAD: Duration = Duration::from_millis(300);
-/// Beyond its planned end a phase may take this long, its last requests' retries included.
+/// How long a timed phase may overrun, including its last retries, before unfinished agents count as lost.
 const OVERTIME_MAX: Duration = Duration::from_secs(30);
-/// A fill lasts as long as it takes; without word for so long, its agent is lost.
+/// A fill or scan has no deadline. Its unfinished agents count as lost if none sends a message for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How often it is looked whether the run shall end.
+/// The polling interval for the stop flag and for timeouts.
 pub(super) const LOOK: Duration = Duration::from_millis(50);
 
 /// One agent.
@@ -44,7 +44,7 @@ pub struct AgentPool {
     faults: Vec<String>,
 }
 
-/// A pool that has met: where it runs, and what should be known about it.
+/// A newly connected pool, with what the handshakes revealed.
 pub struct Met {
     /// The pool.
     pub pool: AgentPool,
@@ -55,10 +55,10 @@ pub struct Met {
 }
 
 impl AgentPool {
-    /// Greets all agents and reads their clocks.
+    /// Connects to all agents and measures their clock offsets.
     ///
     /// # Errors
-    /// One sentence that names the agent and what would be right: a run with fewer agents is another run.
+    /// Any agent is unusable: a run with fewer agents would not be comparable. The message names the agent.
     pub fn meet(names: &[String], token: Option<&str>) -> Result<Met> {
         let mut met = Met {
             pool: Self { members: Vec::new(), losses: Vec::new(), faults: Vec::new() },
@@ -91,7 +91,7 @@ impl AgentPool {
         (0..self.members.len()).filter(|&place| !self.members[place].is_lost).collect()
     }
 
-    /// Gives each agent its share; those that have one.
+    /// Sends each agent its share of a phase. Returns the indexes of the agents that were sent one.
     fn give_orders(&mut self, order: &Order) -> Vec<usize> {
         let present = self.present();
         let error = self.members.iter().map(|member| member.offset.error).max().unwrap_or_default();
@@ -157,7 +157,7 @@ impl Loader for AgentPool {
     }
 
     fn remove_written(&mut self) -> Result<usize> {
-        // Each agent does that when its connection ends.
+        // Each agent removes its own keys when its connection ends.
         Ok(0)
     }
 
@@ -170,7 +170,7 @@ impl Loader for AgentPool {
     }
 }
 
-/// The news of a phase, as they come in.
+/// Collects the agents' progress reports and results during one phase.
 struct Gathering {
     by_agent: Vec<PhaseProgress>,
     parts: Vec<(String, Phase)>,
@@ -179,7 +179,7 @@ struct Gathering {
 }
 
 impl Gathering {
-    /// Until every agent has ended or is lost; why the phase failed, if an agent says so.
+    /// Receives messages until every agent has finished or is lost. Returns the last failure that an agent reported.
     fn gather(
         &mut self,
         pool: &mut AgentPool,
@@ -233,13 +233,13 @@ impl Gathering {
     fn give_up(&mut self, pool: &mut AgentPool) {
         for place in std::mem::take(&mut self.left) {
             pool.lose(place, "timed out waiting for the phase result");
-            // Ends the thread that listens, and the load.
+            // The shutdown ends both our reader thread and the agent's load.
             let _ = pool.members[place].stream.shutdown(std::net::Shutdown::Both);
         }
     }
 }
 
-/// Hands on what an agent says until its phase or its check is over.
+/// Forwards an agent's messages to `sender` until its phase or check ends.
 pub(super) fn hear(place: usize, mut stream: TcpStream, sender: &Sender<(usize, io::Result<FromAgent>)>) {
     loop {
         let message = receive::<FromAgent>(&mut stream);
@@ -263,7 +263,7 @@ fn sum_of(by_agent: &[PhaseProgress]) -> PhaseProgress {
         sum.timed_out += progress.timed_out;
         sum.in_flight += progress.in_flight;
         sum.answered_per_second += progress.answered_per_second;
-        // Percentiles do not add up; the worst says what there is to see.
+        // Percentiles cannot be summed, so show the worst agent's.
         sum.p50_ms = sum.p50_ms.max(progress.p50_ms);
         sum.p99_ms = sum.p99_ms.max(progress.p99_ms);
     }

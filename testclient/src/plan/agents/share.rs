@@ -1,11 +1,12 @@
-//! Which part of a load each agent makes.
+//! Splits a load phase among agents.
 
 use crate::plan::orders::{Order, Work};
 use crate::values::Random;
 use violet_results::result::Loop;
 
-/// The share of an agent: `turn` of `present` decides how much it asks; `place` of `all` which keys are its own, and
-/// that never changes, because only it knows what it has written. `None` if nothing is left for it.
+/// One agent's share of `order`, or `None` if it gets no keys or clients. Its index `turn` among the `present` agents
+/// determines its rate or clients. Its index `place` among `all` agents determines its keys, which must not change when
+/// another agent is lost: only their writer knows the expected values.
 pub fn share(order: &Order, turn: usize, present: usize, place: usize, all: usize) -> Option<Order> {
     let part = |whole: usize, turn: usize, of: usize| whole / of + usize::from(turn < whole % of);
     let mut share = order.clone();

@@ -1,4 +1,4 @@
-//! What a pool asks of its agents one by one: stages of `check` of the first, and of each how its machine has been.
+//! Pool requests to individual agents: running `check` stages on one, and querying the machine load of each.
 
 use std::net::TcpStream;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -12,11 +12,11 @@ use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::{Context, Result, anyhow};
 use violet_results::result::Machine;
 
-/// Without word for so long, an agent that runs stages is lost: filling a cluster takes minutes.
+/// An agent that runs stages counts as lost after this long without a message. Filling a cluster takes minutes.
 const STAGE_MAX: Duration = Duration::from_secs(900);
 
 impl AgentPool {
-    /// Has stages run by the first agent that is there.
+    /// Runs `check` stages on the first agent that is not lost.
     pub(super) fn check_by_one(
         &mut self,
         order: &CheckOrder,
@@ -53,7 +53,7 @@ impl AgentPool {
                 Ok((_, Err(error))) => return lost(self, &error.to_string()),
                 Err(RecvTimeoutError::Timeout) if heard.elapsed() < STAGE_MAX => {}
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                    // Ends the thread that listens, and the stage.
+                    // The shutdown ends both our reader thread and the agent's check.
                     let _ = self.members[place].stream.shutdown(std::net::Shutdown::Both);
                     return lost(self, "timed out waiting for the stage result");
                 }
@@ -61,7 +61,7 @@ impl AgentPool {
         }
     }
 
-    /// Asks how the agents' machines have been. Of one that is lost it stays unknown.
+    /// Fills in each agent's final load average and CPU steal. Lost agents are skipped.
     pub fn ask_machines(&mut self, machines: &mut [Machine]) {
         for place in self.present() {
             let (member, machine) = (&self.members[place], &mut machines[place]);

@@ -1,7 +1,7 @@
-//! The makers of a plan's loads: this process, or agents on several machines.
+//! The interface between a plan and its load generator, which is this process or a pool of agents.
 //!
-//! A plan orders a phase and gets its figures. What a maker of loads knows of the keys that it has written stays
-//! with it from one phase to the next, so that later reads can be judged; after a wipe it has to forget it.
+//! A plan passes an [`Order`] to a [`Loader`] and gets the phase's measurements. The loader remembers its writes across
+//! phases in order to verify later reads, and must forget them after a wipe.
 
 pub mod own;
 pub mod settings;
@@ -22,7 +22,7 @@ use violet_results::result::{Check, Loop, Phase};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub enum Work {
-    /// Operations in the shares of the settings.
+    /// Operations in the proportions of the `mix` setting.
     Mixed,
     /// Every key is written once, in order; the phase ends when that is done.
     Fill,
@@ -35,7 +35,7 @@ pub enum Work {
     },
 }
 
-/// One phase, as it is ordered.
+/// The specification of one load phase.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Order {
@@ -43,28 +43,28 @@ pub struct Order {
     pub name: String,
     /// See [`Phase::group`].
     pub group: String,
-    /// When requests leave.
+    /// Open loop with a rate, or closed loop with a client count.
     pub timing: Loop,
-    /// What they do.
+    /// The workload.
     pub work: Work,
-    /// Everything else about them.
+    /// The remaining load settings, such as keys, value sizes and duration.
     pub settings: Settings,
     /// The servers to ask.
     pub servers: Vec<SocketAddr>,
-    /// Others of the list, which may answer as well.
+    /// Servers that get no requests, but may send replies.
     pub others: Vec<SocketAddr>,
-    /// Of keys and values: equal in all phases that work on the same keys.
+    /// The seed for keys and values. Phases that share keys have the same one.
     pub keys_seed: u64,
-    /// Of the run: what its keys have and those of no other run, whatever the seeds.
+    /// Makes the run's keys distinct from those of any other run, even with equal seeds.
     pub mark: Mark,
-    /// Of the draws of this phase.
+    /// The seed for this phase's random choices.
     pub seed: u64,
     /// Whether its keys are removed when the run is over, because the servers are not wiped.
     #[serde(default)]
     pub removes_keys: bool,
 }
 
-/// Stages of `check`, as they are ordered.
+/// A request to run stages of `check`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct CheckOrder {
@@ -72,24 +72,24 @@ pub struct CheckOrder {
     pub stages: Vec<String>,
     /// The servers to ask.
     pub servers: Vec<SocketAddr>,
-    /// In which generation of the protocol.
+    /// The wire format.
     pub format: FormatName,
-    /// Of the draws.
+    /// The seed for the stages' random choices.
     pub seed: u64,
     /// How much the stage `capacity` stores at most.
     pub capacity_mib: u64,
-    /// Whether their keys are removed behind them, because the servers are not wiped.
+    /// Whether to remove the stages' keys afterwards, because the servers are not wiped.
     #[serde(default)]
     pub removes_keys: bool,
 }
 
-/// How stages of `check` go.
+/// A progress event from running `check` stages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub enum Checked {
-    /// The agent that runs them, if this process does not.
+    /// Names the agent that runs the stages, if this process does not.
     By {
-        /// As a sentence names it.
+        /// A label for messages: `agent HOST:PORT`.
         who: String,
     },
     /// A stage has begun.
@@ -99,34 +99,34 @@ pub enum Checked {
     },
     /// A stage has ended.
     Ended {
-        /// What it says; `None` of one that does not apply here.
+        /// The stage's verdict; `None` if it was skipped.
         check: Option<Check>,
-        /// The same for a person.
+        /// The stage's report, for printing.
         lines: Vec<String>,
     },
 }
 
-/// A maker of loads.
+/// A load generator.
 pub trait Loader {
-    /// Makes a phase; shows its state from time to time. A phase that was stopped is returned as far as it got.
+    /// Runs a phase, and calls `watch` periodically with its progress. A stopped phase returns its partial result.
     ///
     /// # Errors
-    /// One sentence, when it could not be made.
+    /// The phase could not be run.
     fn load(&mut self, order: &Order, stop: &Stop, watch: &mut dyn FnMut(&PhaseProgress)) -> Result<Phase>;
 
-    /// Runs stages of `check`, one after the other and from one place only: what one client sees is their subject.
+    /// Runs stages of `check` in sequence and from one host, because they test a single client's view.
     ///
     /// # Errors
-    /// One sentence, when they could not be run to the end.
+    /// The stages could not be run to the end.
     fn check(&mut self, order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()>;
 
-    /// The servers were emptied: nothing that was written is there any more.
+    /// Discards the expected values of all keys, for example after a wipe.
     fn forget(&mut self);
 
-    /// The run is over: removes the keys of all orders that say so. Returns how many may still be there.
+    /// At the end of the run, removes the keys of all orders with `removes_keys`. Returns how many may remain.
     ///
     /// # Errors
-    /// One sentence, when no server could be asked.
+    /// No server could be asked.
     fn remove_written(&mut self) -> Result<usize>;
 
     /// What was wrong with answers of the last phase, one sentence each.
@@ -134,7 +134,7 @@ pub trait Loader {
         Vec::new()
     }
 
-    /// Reasons why the figures are not whole, such as an agent that was lost.
+    /// Reasons why the measurements are incomplete, such as a lost agent.
     fn losses(&self) -> Vec<String> {
         Vec::new()
     }

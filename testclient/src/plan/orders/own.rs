@@ -1,5 +1,5 @@
-//! Loads of this process: an order becomes a plan of the load engine, and the keys that it is about are kept from one
-//! phase to the next with what is known of each.
+//! Generates load in this process. Converts each order to a plan for the load engine, and keeps the keys' expected
+//! values across phases.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,25 +20,24 @@ use violet_measure::load::{self, Observer, PhasePlan, PhaseProgress};
 use violet_results::cell::{Asked, Cell};
 use violet_results::result::{Loop, Phase};
 
-/// How often a bulk load or a scan asks again after "overloaded".
+/// How many times a bulk load or scan reissues a request after an "overloaded" reply.
 const OVERLOAD_RESTARTS: u32 = 1_000;
 
-/// Makes loads here.
+/// The in-process load generator.
 #[derive(Default)]
 pub struct OwnLoader {
-    /// By what tells them from one another; the keys of two sets are different keys.
+    /// Disjoint key sets, indexed by a string of the parameters that define them.
     sets: BTreeMap<String, Keys>,
-    /// How often everything was forgotten. Keys are named anew each time: what is still there of the old ones, or lost,
-    /// says nothing about the new ones.
+    /// Counts the calls of `forget`. It is part of the key seed, so that leftover or lost old keys cannot affect new ones.
     generation: u32,
     faults: Vec<String>,
-    /// Numbered keys, from 0 on, that are to be removed in the end, and the servers that have them.
+    /// The key sets to remove from `servers` at the end: format, names and key count.
     written: Vec<(Format, KeyNames, u64)>,
     servers: Vec<SocketAddr>,
 }
 
 impl OwnLoader {
-    /// The keys that an order is about.
+    /// The key set of an order, which is created on first use.
     fn keys(&mut self, order: &Order) -> Result<&mut Keys> {
         let settings = &order.settings;
         let count =
@@ -170,16 +169,16 @@ fn phase_plan(order: &Order) -> PhasePlan {
         ids: load::IdKind::Course,
     };
     match order.work {
-        // The graders' loop makes plans of its own.
+        // `PutGet` does not use this plan; `put_get` builds its own.
         Work::Mixed | Work::PutGet { .. } => mixed,
-        // Every key once, and every one counts; the phase ends when all are stored.
+        // A fill has no warm-up or time limit. It ends when each key has been written once.
         Work::Fill => PhasePlan {
             seconds: 0.0,
             warm_up: 0.0,
             work: load::Work::Fill,
             key_order: KeyOrder::Sequential,
             overload_restarts: OVERLOAD_RESTARTS,
-            // As the load command stores them.
+            // Fill without batching, as the `load` command does.
             batch: 1,
             ..mixed
         },

@@ -1,4 +1,4 @@
-//! How a load is made, in the words of plans.
+//! The load settings of a plan, as written in `[defaults]` or in a step.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,38 +13,38 @@ use crate::names::{KEY_BYTES_MAX, KEY_BYTES_MIN};
 use crate::workload::{KeyOrder, Mix, Route, ValueBytes};
 use violet_measure::load::waits;
 
-/// How a load is made.
+/// The parameters of a load phase.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct Settings {
-    /// The generation of the protocol: `protobuf` or `raw`.
+    /// The wire format: `protobuf` or `raw`.
     pub format: FormatName,
     /// How many keys there are.
     pub keys: u64,
     /// How long keys are, 8 to 32 bytes; in the raw format shorter ones are padded with zeros on the way.
     pub key_bytes: usize,
-    /// Which of them is next: `sequential`, `uniform`, `zipf:0.99`, `hot:90:10` or `absent`.
+    /// The key distribution: `sequential`, `uniform`, `zipf:0.99`, `hot:90:10` or `absent`.
     pub key_order: KeyOrder,
     /// How long values are: `100`, `"1-1000"`, `"lognormal:300:1.2"` (median and deviation), or `"file:PATH"`.
     #[serde(deserialize_with = "text_of")]
     pub value_bytes: ValueBytes,
-    /// Shares of the operations, in any unit: `"get:95,put:5"`.
+    /// The relative weights of the operations: `"get:95,put:5"`.
     pub mix: Mix,
-    /// How the times of an open loop lie: `constant` or `poisson`.
+    /// The arrival process of an open loop: `constant` or `poisson`.
     pub arrivals: Arrivals,
     /// Which server is asked: `random`, `first`, or `zero-hop` (a server that holds the key; Violet only).
     pub route: Route,
     /// How long a phase lasts.
     pub seconds: f64,
-    /// Load before each phase that does not count, in seconds.
+    /// Seconds of unmeasured load before each phase.
     pub warm_up: f64,
-    /// How often each phase is made; the repeats of one form a group.
+    /// How many times each phase runs. Its repeats form a group.
     pub repeats: usize,
-    /// How long each try waits for an answer, in milliseconds; as many tries as there are numbers.
+    /// The timeout of each attempt, in milliseconds. The length of the list is the number of attempts.
     pub waits_ms: Vec<u64>,
-    /// Requests under way at most; what would be more is skipped and counted.
+    /// The limit on requests in flight. Further requests are skipped and counted.
     pub in_flight_max: usize,
-    /// Requests that share a datagram at most, 1 to 64, if they are due at one time and go to the same server; Violet only.
+    /// The most requests per datagram, 1 to 64. Requests that are due together for one server are batched. Violet only.
     pub batch: usize,
     /// Threads of the generator.
     pub threads: usize,
@@ -72,7 +72,7 @@ impl Default for Settings {
     }
 }
 
-/// The words of [`Settings`].
+/// The TOML keys of [`Settings`].
 pub const SETTINGS: [&str; 15] = [
     "format",
     "keys",
@@ -93,14 +93,14 @@ pub const SETTINGS: [&str; 15] = [
 
 /// Longest phase in seconds: a day.
 const SECONDS_MAX: f64 = 86_400.0;
-/// Most keys: their numbers have four bytes.
+/// The limit on `keys`, because key numbers have four bytes.
 const KEYS_MAX: u64 = 1 << 32;
 
 impl Settings {
-    /// Whether every value is in its range; the word of one that is not, and what would be right.
+    /// Checks that every value is in range.
     ///
     /// # Errors
-    /// Both, as a pair.
+    /// The name of the first invalid setting, and its requirement.
     pub fn check(&self) -> Result<(), (&'static str, String)> {
         let seconds = |word, value: f64, least: f64| {
             let right = format!("must be {least} to {SECONDS_MAX} seconds, not {value}");
@@ -126,18 +126,18 @@ impl Settings {
     }
 }
 
-/// The protocol generations.
+/// A wire format, as plans name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FormatName {
-    /// 2017 to 2025.
+    /// The course's format of 2017 to 2025.
     Protobuf,
-    /// 2015 and 2016.
+    /// The course's format of 2015 and 2016.
     Raw,
 }
 
 impl FormatName {
-    /// As the client library calls it.
+    /// Converts to the client library's type.
     pub fn format(self) -> Format {
         match self {
             Self::Protobuf => Format::Protobuf,
@@ -145,7 +145,7 @@ impl FormatName {
         }
     }
 
-    /// As it stands in results.
+    /// The format's name in results.
     pub fn word(self) -> &'static str {
         match self {
             Self::Protobuf => "protobuf",
@@ -164,7 +164,7 @@ pub fn mean_bytes(value_bytes: &ValueBytes) -> Option<f64> {
     }
 }
 
-/// Text that parses itself, in files; a number is as good as its text.
+/// A serde visitor that parses a string, or an integer's digits, with `FromStr`.
 struct TextOf<T>(std::marker::PhantomData<T>);
 
 impl<T: FromStr<Err = String>> serde::de::Visitor<'_> for TextOf<T> {
@@ -187,7 +187,7 @@ impl<T: FromStr<Err = String>> serde::de::Visitor<'_> for TextOf<T> {
     }
 }
 
-/// Reads a word that parses itself.
+/// Deserializes a string or an integer through `T`'s `FromStr`.
 pub fn text_of<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

@@ -1,4 +1,4 @@
-//! Stages of `check` that are run from here.
+//! Runs stages of `check` in this process.
 
 use super::{CheckOrder, Checked};
 use crate::check::stages::{Runner, STAGES};
@@ -10,10 +10,10 @@ use anyhow::{Result, anyhow};
 use violet_measure::wiping::{WipeArguments, Wiping};
 use violet_results::result::Check;
 
-/// Runs stages from here.
+/// Runs the stages of `order`, and reports the start and end of each to `tell`.
 ///
 /// # Errors
-/// One sentence, when they were not run to the end.
+/// The run was interrupted, or removing its keys failed.
 pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()> {
     let format = order.format.format();
     let options = CheckArguments {
@@ -47,7 +47,7 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
         }
         check::run_all(&mut runner, &mut cluster, &[stage], &[format], None, &mut |sign| match sign {
             Sign::Begun(stage) => tell(Checked::Begun { stage }),
-            // A stage that does not apply here is told, but it is nothing that was checked.
+            // A skipped stage is printed, but not recorded as a check.
             Sign::Ended(record) => tell(Checked::Ended {
                 check: (record.verdict != Verdict::Skipped).then(|| check(record)),
                 lines: check::lines(record),
