@@ -1,4 +1,4 @@
-//! Signs of life: which servers of a list answer, and a line that names those that do not.
+//! Liveness checks: finds which servers answer, and describes those that do not.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use violet_measure::load::{Ask, Call};
 /// The timeout of a liveness check.
 const LIFE_WAIT: Duration = Duration::from_millis(1_700);
 
-/// The attempts for one that was silent before: it may have come back.
+/// The short attempt timeouts for a server that was already silent, but may have come back.
 const AGAIN_WAITS: [Duration; 5] = [Duration::from_millis(50); 5];
-/// The one attempt of each of the [`DIAGNOSIS_PROBES`].
+/// The timeout of each of the [`DIAGNOSIS_PROBES`], which are not retried.
 const DIAGNOSIS_WAITS: [Duration; 1] = [Duration::from_millis(250)];
 
 /// Health checks that look for an invalid reply. A sign-extended checksum spoils only every second one.
 const DIAGNOSIS_PROBES: usize = 32;
 
-/// As [`alive`], when it is known which were alive before.
+/// Repeats [`alive`], with a shorter timeout for the servers that were silent according to `before`.
 ///
 /// # Errors
 /// Sockets that cannot be opened.
@@ -56,7 +56,7 @@ fn alive_within(servers: &[SocketAddr], format: Format, waits: &[Duration]) -> R
     let mut queue = 0..servers.len();
     let next = |_: &mut Vec<u8>| queue.next().map(|server| (Call { server, ask: Ask::IsAlive }, server));
     let on_end = |server: usize, end: violet_measure::load::End<'_>| {
-        // The raw generation answers "unknown command" to the probe; an overloaded server lives as well.
+        // Raw-format servers answer the probe with "unknown command". An overloaded server is alive too.
         let is_sign = |status| matches!(status, Status::Success | Status::UnknownCommand | Status::Overload);
         alive[server] = end.status().is_some_and(is_sign);
     };
@@ -83,7 +83,7 @@ pub fn invalid_reply_text(servers: &[SocketAddr], alive: &[bool], format: Format
     }))
 }
 
-/// What is wrong with a list whose servers do not all answer: one line that names them, and what to look at.
+/// A line that names the silent servers; `None` if all are alive.
 pub fn silence_text(servers: &[SocketAddr], alive: &[bool], format: Format) -> Option<String> {
     let silent: Vec<String> = servers
         .iter()

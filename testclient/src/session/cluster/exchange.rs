@@ -166,7 +166,7 @@ fn receive<'a>(
         match socket.recv_from(buffer) {
             Ok((bytes, from)) => return Some((&buffer[..bytes], from)),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return None,
-            // Interrupted, or news about an earlier datagram: go on until the deadline.
+            // A signal, or an ICMP error for an earlier datagram: keep waiting until the deadline.
             Err(_) => {}
         }
     }

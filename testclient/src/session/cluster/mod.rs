@@ -1,8 +1,8 @@
 //! The servers under test as a stage sees them: one request at a time, and expectations about it.
 //!
-//! A request goes out from a fresh socket, as the graders send it, and is retried with the same bytes
-//! on the course's ladder. Replies are matched by id alone, wherever they come from. What is not as
-//! expected becomes a [`Finding`], which ends the stage by `?`.
+//! Like the graders, it sends each request from a fresh socket, and retries the same bytes with the course's timeouts.
+//! Replies are matched by ID alone, whatever their source. An unexpected outcome becomes a [`Finding`], which ends the
+//! stage through `?`.
 
 mod exchange;
 mod finding;
@@ -28,7 +28,7 @@ pub use value_text::show;
 use violet_measure::access;
 use violet_measure::wiping::Wiping;
 
-/// How often a request is made anew because the server says that it is overloaded.
+/// A stage fails after this many "overloaded" replies in a row to one operation.
 const OVERLOAD_ROUNDS_MAX: u32 = 5;
 /// Longest pause that an overloaded server can impose.
 const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -51,30 +51,30 @@ pub struct Packet {
 pub struct Cluster {
     /// All servers of the list.
     pub servers: Vec<SocketAddr>,
-    /// The protocol generation of the running stage.
+    /// The wire format of the running stage.
     pub format: Format,
-    /// Draws for the running stage.
+    /// The random generator of the running stage.
     pub random: Random,
-    /// Draws of keys, which no other run makes, whatever its seed.
+    /// The random generator for key names. It differs between runs, even with equal seeds.
     names: Random,
-    /// How the check was asked for.
+    /// The options of the `check` command.
     pub options: CheckArguments,
     /// Remarks of the running stage that do not decide it.
     pub notes: Vec<String>,
     /// Servers that this program has killed or paused, or found dead.
     pub killed: Vec<usize>,
-    /// Whether stages may make servers forget everything.
+    /// Whether stages may wipe the servers.
     pub wiping: Wiping,
     /// Whether a server has refused WIPEOUT, so that keys must be removed one by one.
     pub is_admin_refused: Cell<bool>,
     /// Records requests and detects dead servers.
     pub watch: Arc<Watch>,
-    /// The keys that stages have drawn, and the generation in which they were written.
+    /// The keys that stages may have written, each with its wire format.
     written: Vec<(Format, Key)>,
 }
 
 impl Cluster {
-    /// All servers, none of them killed.
+    /// Starts with all servers considered live.
     pub fn new(servers: Vec<SocketAddr>, format: Format, seed: u64, options: CheckArguments) -> Self {
         Self {
             watch: Arc::new(Watch::new(&servers)),
@@ -101,7 +101,7 @@ impl Cluster {
         (0..self.servers.len()).filter(|server| !self.killed.contains(server)).collect()
     }
 
-    /// A random server among them.
+    /// The index of a random live server.
     pub fn any(&mut self) -> usize {
         let live = self.live();
         live[self.random.below(live.len())]
@@ -136,13 +136,13 @@ impl Cluster {
     /// Removes all keys of the stages so far, and returns how many may still be there.
     ///
     /// # Errors
-    /// A sentence, when no socket can be opened.
+    /// No socket can be opened.
     pub fn remove_written(&mut self) -> Result<usize> {
         let servers: Vec<SocketAddr> = self.live().into_iter().map(|server| self.servers[server]).collect();
         batch::remove_written(&servers, std::mem::take(&mut self.written).into_iter())
     }
 
-    /// What tells the keys of a set from all others, of this run and of others.
+    /// A random tag that makes a key set distinct from others, in this run and in other runs.
     pub fn fresh_tag(&mut self) -> u32 {
         self.names.next() as u32
     }
@@ -162,12 +162,12 @@ impl Cluster {
         MessageId(id)
     }
 
-    /// The operation that asks for a sign of life.
+    /// The health check request of the current format.
     pub fn alive_operation(&self) -> Operation<'static> {
         watch::health_check(self.format)
     }
 
-    /// The status that answers it: the raw graders count "unknown command" as life.
+    /// The expected status of a health check. The raw-format graders take "unknown command" as proof of liveness.
     pub fn alive_status(&self) -> Status {
         match self.format {
             Format::Raw => Status::UnknownCommand,
@@ -201,7 +201,7 @@ impl Cluster {
         Err(Finding::Skip(text))
     }
 
-    /// Asks from a fresh socket; comes back later while the server says that it is overloaded.
+    /// Sends a request from a fresh socket. After an "overloaded" reply, waits as told and reissues it with a new ID.
     pub fn ask(&mut self, server: usize, operation: Operation<'_>) -> Result<Reply, Finding> {
         let packet = self.packet(operation);
         self.ask_packet(server, packet)
@@ -226,7 +226,7 @@ impl Cluster {
         ))
     }
 
-    /// Asks and insists on a status.
+    /// Sends a request, and fails unless the reply has `status`.
     pub fn expect(
         &mut self,
         server: usize,

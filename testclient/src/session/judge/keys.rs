@@ -5,10 +5,10 @@ use violet_client::Key;
 use crate::names::KeyNames;
 use crate::values::{Contents, Random, Sizes};
 
-/// A set of them.
+/// A set of keys numbered from 0.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySet {
-    /// The values.
+    /// Generates and verifies the values.
     pub contents: Contents,
     names: KeyNames,
     /// How many keys.
@@ -16,12 +16,13 @@ pub struct KeySet {
 }
 
 impl KeySet {
-    /// `count` keys, told from those of other sets by this tag, and their values as these draws decide.
+    /// Creates `count` keys whose names derive from `tag`, and whose values are seeded from `random`.
     pub fn tagged(tag: u32, random: &mut Random, count: u64, sizes: Sizes) -> Self {
         Self { contents: Contents::new(random.next(), sizes), names: KeyNames::tagged(tag), count }
     }
 
-    /// The same, for servers that nobody else asks: the draws decide the names, too.
+    /// Creates a key set whose tag also comes from `random`. Equal seeds give equal keys, so the servers must not be
+    /// shared.
     pub fn drawn(random: &mut Random, count: u64, sizes: Sizes) -> Self {
         Self::tagged(random.next() as u32, random, count, sizes)
     }

@@ -1,10 +1,9 @@
-//! Judges what clients read of a set of keys, by what was done to each before: for the conformance stages, for fault
-//! scenarios, and for the faults of a plan.
+//! Verifies reads against each key's write history, for conformance stages, fault scenarios and the faults of a plan.
 //!
-//! Whoever asks servers tells the [`Judge`] of each request when it begins and when it ends. The rule is that of the
-//! load maker's [`Ledger`], in its strict form: a read may find the last acknowledged write, one that runs at the same
-//! time, or one whose client gave up since, and nothing older, nothing removed, nothing else. [`traffic`] is a load that
-//! goes on beside a fault, [`writes`] and [`reads`] go through many keys once, [`sweep`] reads until everything is right.
+//! Callers report the start and end of each request to the [`Judge`]. It applies the strict rule of the load
+//! generator's [`Ledger`]: a read may return only the last acknowledged write, a concurrent one, or one that has timed
+//! out since. [`traffic`] is a background load during faults, [`writes`] and [`reads`] make one pass over many keys,
+//! and [`sweep`] reads until all keys are correct.
 //!
 //! Deliberately not here: order between different keys, and any allowance for late repairs. Whether a fault is
 //! tolerated for a while is the scenario's to say.
@@ -35,10 +34,10 @@ pub use self::observations::Observations;
 use crate::workload::ledger::Ledger;
 use violet_measure::load::{Ask, End};
 
-/// How far the clocks of two nodes may be apart that never hear each other.
+/// The clock skew that is tolerated between nodes that cannot communicate.
 const CLOCK_ERROR_MAX: Duration = Duration::from_millis(5);
 
-/// A request for a key that the judge has been told of; it waits for the end.
+/// A request in flight, which must be passed to [`Judge::hear`] when it ends.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "the judge has to hear of its end"]
 pub struct Asked {
@@ -49,13 +48,13 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Whether it changes nothing.
+    /// Whether the request is a GET.
     pub fn is_read(&self) -> bool {
         self.operation == OperationKind::Get
     }
 }
 
-/// A set of keys and what is known of each. All threads that ask for them share it.
+/// A set of keys with their write histories, shared by all threads that access them.
 #[derive(Debug)]
 pub struct Judge {
     /// The keys and their values.
@@ -72,7 +71,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// Of keys that were never written, and of replies in this format.
+    /// Creates a judge for keys that have never been written, and for replies in `format`.
     pub fn new(keys: KeySet, format: Format) -> Self {
         Self {
             keys,
@@ -86,7 +85,7 @@ impl Judge {
         }
     }
 
-    /// The moment, as the judge counts it.
+    /// The time since this judge was created.
     pub fn now(&self) -> Duration {
         self.epoch.elapsed()
     }
@@ -101,7 +100,7 @@ impl Judge {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The keys that may be read. A read may repair what it finds, and so hide that nothing else would have.
+    /// The keys that may be read. The others are left unread, because read repair could hide that background repair fails.
     pub fn readable(&self) -> Range<u64> {
         0..self.unread_from.load(Ordering::Relaxed)
     }
@@ -121,7 +120,7 @@ impl Judge {
         self.may_read.store(allowed, Ordering::Relaxed);
     }
 
-    /// A request begins; what to ask. The value of a PUT goes into `value`.
+    /// Records the start of a request. Returns its handle and the request to send, and writes a PUT's value to `value`.
     pub fn ask(&self, operation: OperationKind, number: u64, value: &mut Vec<u8>) -> (Asked, Ask) {
         let key = self.keys.key(number);
         let (place, version) = self.books().begin(operation, number, self.now());
@@ -136,7 +135,8 @@ impl Judge {
         (Asked { number, operation, place }, ask)
     }
 
-    /// A request has ended. Of a read, what it found, if it was answered; that is judged and counted.
+    /// Records the end of a request. For a read, counts the verdict in `seen` and returns what was found, or `None`
+    /// after an error or timeout.
     pub fn hear(
         &self,
         asked: Asked,
@@ -199,7 +199,7 @@ impl Judge {
         })
     }
 
-    /// Which write's value this is.
+    /// Identifies the write that produced the value in a reply.
     fn identify(&self, books: &Books, asked: Asked, response: &Response<'_>) -> Found {
         let value = response.value.unwrap_or_default();
         let fits = |version: u32| self.keys.contents.matches(asked.number, version as i32, value.bytes);
@@ -210,20 +210,20 @@ impl Judge {
         }
     }
 
-    /// Notes that the servers have forgotten everything at this moment: like a removal of every key.
+    /// Records a wipe, as an acknowledged removal of every key.
     pub fn forget_all(&self) {
         let (mut books, now) = (self.books(), self.now());
         (0..self.keys.count).for_each(|number| books.remove_at(number, true, now));
     }
 
-    /// Notes that these keys may have been lost by more faults than a cluster promises to bear. What is acknowledged
-    /// afterwards must be there again.
+    /// Allows these keys to be missing, after more faults than the cluster promises to tolerate. Writes that are
+    /// acknowledged later must be readable again.
     pub fn excuse_loss(&self, numbers: impl IntoIterator<Item = u64>) {
         let (mut books, now) = (self.books(), self.now());
         numbers.into_iter().for_each(|number| books.remove_at(number, false, now));
     }
 
-    /// Notes that what was acknowledged from this moment on may be lost: all nodes have ended.
+    /// Allows writes acknowledged since `moment` to be lost, because all nodes have stopped.
     pub fn doubt_since(&self, moment: Duration) {
         self.books().doubt_since(moment);
     }
@@ -235,12 +235,12 @@ impl Judge {
         later.into_iter().any(|write| write.number == number)
     }
 
-    /// Whether a key is there for certain, whatever is under way.
+    /// Whether a key must exist, regardless of the requests in flight.
     pub fn is_surely_present(&self, number: u64) -> bool {
         self.books().ledger.is_surely_present(number as usize)
     }
 
-    /// For these keys, writes that are as close together as clocks may differ count as simultaneous.
+    /// Treats writes of these keys as concurrent if they are within [`CLOCK_ERROR_MAX`] of each other.
     pub fn allow_clock_error(&self, numbers: Range<u64>) {
         self.books().clock_error = numbers;
     }
@@ -251,7 +251,7 @@ impl Judge {
 struct Acknowledged {
     at: Duration,
     number: u64,
-    /// What the key's floor was before.
+    /// The key's floor in the ledger (its oldest acceptable version) before this write.
     floor: u32,
 }
 
@@ -259,14 +259,14 @@ struct Acknowledged {
 #[derive(Debug)]
 struct Books {
     ledger: Ledger,
-    /// Places of the ledger that no request has any more, and how many there are.
+    /// The ledger's unused request slots. `places` counts all slots, used or not.
     free: Vec<usize>,
     places: usize,
-    /// In their order. A scenario has as many as its load makes in minutes.
+    /// All acknowledged writes, oldest first. The list can be unbounded because a scenario lasts only minutes.
     acknowledged: Vec<Acknowledged>,
-    /// Keys of nodes that cannot agree on the time.
+    /// The keys for which clock skew between nodes is tolerated.
     clock_error: Range<u64>,
-    /// Acknowledged writes of those keys, and until when they count as under way.
+    /// Acknowledged writes of `clock_error` keys: until when each still counts as in flight, and its ledger slot.
     lingering: VecDeque<(Duration, usize)>,
 }
 
@@ -282,7 +282,7 @@ impl Books {
         }
     }
 
-    /// A request begins; its place, and the version of a write.
+    /// Records the start of a request. Returns its ledger slot and the write's version, or 0 for a read.
     fn begin(&mut self, operation: OperationKind, number: u64, now: Duration) -> (usize, i32) {
         while let Some((_, place)) = self.lingering.pop_front_if(|(until, _)| *until < now) {
             self.acknowledge(place, now);
@@ -341,7 +341,7 @@ impl Books {
         }
     }
 
-    /// What a read found instead of what, and how long before that was acknowledged.
+    /// Describes a wrong read: what was found and expected, and how long ago the key's last write was acknowledged.
     fn story(&self, asked: Asked, found: Found, now: Duration) -> String {
         let text = self.ledger.fault_text(asked.place, found);
         let last = self.acknowledged.iter().rev().find(|write| write.number == asked.number);

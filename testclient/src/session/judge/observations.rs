@@ -1,4 +1,4 @@
-//! What many reads found.
+//! Aggregates the verdicts on many reads.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +7,26 @@ use violet_client::Status;
 use crate::session::cluster::{Finding, StageResult, fail};
 use crate::workload::Faults;
 
-/// Above this share of reads without a value nothing can be said.
+/// A stage is undecided if more than this fraction of its reads time out or return an error.
 const UNANSWERED_SHARE_MAX: f64 = 0.1;
 
-/// Counts of what was right and what was not.
+/// Counts of reads by outcome.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
-    /// As it must be.
+    /// Reads with a correct result.
     pub right: u64,
-    /// Not as it must be.
+    /// Reads with a wrong result.
     pub faults: Faults,
-    /// Not answered.
+    /// Reads that timed out.
     pub unanswered: u64,
-    /// Refused.
+    /// Reads that returned an error, by status.
     pub errors: BTreeMap<Status, u64>,
-    /// REMOVEs that found no key where one was acknowledged. A repeated REMOVE may say so, too.
+    /// REMOVEs that found no key although one was acknowledged. A retried REMOVE can cause this too.
     pub doubtful_removals: u64,
 }
 
 impl Observations {
-    /// Adds what others saw.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: &Self) {
         self.right += other.right;
         self.unanswered += other.unanswered;
@@ -37,7 +37,7 @@ impl Observations {
         }
     }
 
-    /// Reads that got no value and no word of its absence.
+    /// The number of reads that timed out or returned an error.
     pub fn without_value(&self) -> u64 {
         self.unanswered + self.errors.values().sum::<u64>()
     }
@@ -47,7 +47,7 @@ impl Observations {
         (!self.faults.counts.is_empty()).then(|| self.faults.sentences().join("; "))
     }
 
-    /// Fails when a value was not what it must be; undecided when too many reads got none.
+    /// Fails the stage if a read was wrong. It is undecided if too many reads timed out or returned an error.
     pub fn insist(&self, when: &str) -> StageResult {
         if let Some(faults) = self.fault_text() {
             return fail(format!("{when}: {faults}"));

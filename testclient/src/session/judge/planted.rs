@@ -11,15 +11,15 @@ use violet_client::{Key, Operation, Response, Status, Value};
 /// What is wrong with the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// Nothing.
+    /// The store is correct.
     None,
-    /// One write in so many is acknowledged, and the key is gone afterwards.
+    /// Every n-th PUT is acknowledged, but deletes the key.
     LosesWrites(u32),
-    /// One overwrite in so many is acknowledged and not done.
+    /// Every n-th overwrite is acknowledged, but ignored.
     KeepsOld(u32),
-    /// One removal in so many is acknowledged and not done.
+    /// Every n-th removal is acknowledged, but ignored.
     KeepsRemoved(u32),
-    /// So many first reads of every key find nothing.
+    /// The first n reads of each key find nothing.
     MissesAtFirst(u32),
 }
 

@@ -13,7 +13,7 @@ use violet_measure::load::Call;
 
 /// Parallel reads.
 const CLIENTS: usize = 32;
-/// After so many unanswered reads a server is left alone.
+/// After this many timeouts or errors from a server, the pass skips its remaining reads and counts them as unanswered.
 const UNANSWERED_MAX: usize = 32;
 
 /// A server to ask, and the number of a key to read there.
@@ -22,20 +22,20 @@ pub type Pair = (usize, u64);
 /// What one pass found.
 #[derive(Debug, Default)]
 pub struct Pass {
-    /// All reads.
+    /// The outcomes of all reads.
     pub seen: Observations,
-    /// The pairs that did not get what is right.
+    /// The reads that were not verified as correct, including unanswered ones.
     pub not_right: Vec<Pair>,
-    /// Keys of which servers said different things, though each was allowed.
+    /// The number of keys for which replies differed, even if each reply was allowed.
     pub disagreed: u64,
-    /// Keys that a server said are not there, rightly or not.
+    /// The keys that some server reported as missing, correctly or not.
     pub absent: BTreeSet<u64>,
 }
 
-/// Makes all these reads, with this patience.
+/// Reads and verifies each of `pairs` once. `waits` gives the timeout of each attempt.
 ///
 /// # Errors
-/// A sentence, when sockets cannot be opened.
+/// Sockets cannot be opened.
 pub fn read_once(
     via: &Via<'_>,
     judge: &Judge,

@@ -1,8 +1,8 @@
 //! Reads every readable key through every node, again and again, until everything is right.
 //!
-//! A pass reads all pairs of key and node. What was not right, or not answered, is read again until it
-//! is; then a whole pass must confirm it, for what is right once may not stay so. The time until then is
-//! "converged after". Wrong answers on the way are kept apart from those that last.
+//! A full pass reads every pair of key and node. Wrong or unanswered reads are repeated until they are correct. Another
+//! full pass must then confirm the result, because a correct key may regress. The time to get there is reported as
+//! "converged after". Transient wrong replies are counted separately from lasting ones.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,10 +15,10 @@ use super::reads::{self, Pair};
 use super::writes::Via;
 use super::{Fault, Judge, Observations};
 
-/// How long a read waits; one that is not answered is tried again in the next pass.
+/// The attempt timeouts of a read. An unanswered read is repeated in the next pass.
 const WAITS: [Duration; 3] =
     [Duration::from_millis(300), Duration::from_millis(700), Duration::from_millis(1_500)];
-/// Pause before what was not right is read again.
+/// The pause before failed reads are repeated.
 const PASS_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a sweep found.
@@ -26,20 +26,20 @@ const PASS_PAUSE: Duration = Duration::from_millis(100);
 pub struct Swept {
     /// How long after the event everything was right and stayed so; `None` if not within the limit.
     pub converged_after: Option<Duration>,
-    /// All reads.
+    /// The number of reads in all passes.
     pub reads: u64,
-    /// All reads of all passes.
+    /// The outcomes of the reads in all passes.
     pub seen: Observations,
     /// The last pass alone: what did not become right within the limit.
     pub lasting: Observations,
-    /// Keys of which nodes said different things in the last whole pass, though each was allowed.
+    /// The number of keys for which replies differed in the last full pass, even if each reply was allowed.
     pub disagreed: u64,
-    /// Keys that a node said are not there in the last whole pass, rightly or not.
+    /// The keys that some node reported as missing in the last full pass, correctly or not.
     pub absent: BTreeSet<u64>,
 }
 
 impl Swept {
-    /// The keys that were missing at any time, though they must not.
+    /// The keys that were wrongly missing in any pass.
     pub fn missing_keys(&self) -> BTreeSet<u64> {
         self.seen.faults.keys.get(&Fault::Missing).into_iter().flatten().copied().collect()
     }
@@ -48,22 +48,22 @@ impl Swept {
 /// What to read, and how long to go on.
 #[derive(Clone, Debug)]
 pub struct Task<'a> {
-    /// All servers; node numbers mean these.
+    /// The addresses of all servers, which `via` indexes.
     pub servers: &'a [SocketAddr],
     /// The format.
     pub format: Format,
     /// The nodes to read through.
     pub via: &'a [usize],
-    /// When the event happened from which time counts.
+    /// The time of the event from which convergence is measured.
     pub since: Instant,
-    /// How long after the event things may still become right.
+    /// The time allowed for convergence, from `since`.
     pub limit: Duration,
 }
 
 /// Reads until everything is right, or the limit has passed.
 ///
 /// # Errors
-/// A sentence, when sockets cannot be opened.
+/// Sockets cannot be opened.
 pub fn until_right(task: &Task<'_>, judge: &Judge) -> Result<Swept> {
     let numbers = judge.readable();
     let all = || numbers.clone().flat_map(|number| task.via.iter().map(move |&via| (via, number)));

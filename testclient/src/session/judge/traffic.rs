@@ -1,5 +1,4 @@
-//! Load in a thread of its own: clients that overwrite, remove and read keys while nodes are treated
-//! badly.
+//! A background load in its own thread: clients that overwrite, remove and read keys while faults are injected.
 //!
 //! Each client owns its keys and has one request under way, so the order of a key's steps is known. Which
 //! nodes are asked, and whether anything is read, can be changed while it runs. Every read is judged at once. Two loads
@@ -20,17 +19,16 @@ use crate::tally::Tally;
 use crate::values::Random;
 use violet_measure::load::{self, Call, End, Plan, Signals, Verdict, Workload};
 
-/// Of so many requests …
+/// The denominator of [`READ_SHARE`] and [`REMOVE_SHARE`].
 const SHARES: usize = 100;
-/// … so many read, if reading is allowed, and so many remove; the others write.
+/// The percentages of GETs and REMOVEs, if both are enabled. The other requests are PUTs.
 const READ_SHARE: usize = 40;
 const REMOVE_SHARE: usize = 12;
 
-/// Longest latency that is told apart, in microseconds.
+/// The upper bound of the latency histograms, in microseconds.
 const LATENCY_US_MAX: u64 = 60_000_000;
 
-/// Latencies by what a request has to do with one node. A request without an answer counts with the whole time that it
-/// was waited for.
+/// Latency histograms, split by how a request involves one chosen node. A timed-out request counts with its full wait.
 #[derive(Debug)]
 pub struct Split {
     node: usize,
@@ -39,24 +37,24 @@ pub struct Split {
     seen: Mutex<BTreeMap<Share, Histogram<u64>>>,
 }
 
-/// What a request has to do with the node.
+/// How a request involves the node that a [`Split`] observes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Share {
-    /// Asked of another node, for a key that the node does not hold.
+    /// Sent to another node, for a key that the observed node does not hold.
     Others,
-    /// Asked of another node, for a key that it holds.
+    /// Sent to another node, for a key that the observed node holds.
     ItsKeys,
-    /// Asked of the node itself.
+    /// Sent to the observed node.
     ItsClients,
 }
 
 impl Split {
-    /// Nothing seen yet.
+    /// Creates empty histograms for `node`, which is a replica of `its_keys`.
     pub fn new(node: usize, its_keys: BTreeSet<u64>) -> Self {
         Self { node, its_keys, seen: Mutex::default() }
     }
 
-    /// Takes out what was seen of a share.
+    /// Returns and resets the histogram of one class of requests.
     pub fn take(&self, share: Share) -> Histogram<u64> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.remove(&share).unwrap_or_else(latencies)
@@ -78,12 +76,12 @@ fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("the bounds are in order")
 }
 
-/// Which load.
+/// The parameters of a background load.
 #[derive(Clone, Debug)]
 pub struct Kind {
     /// How many clients.
     pub clients: usize,
-    /// How long each rests between its requests.
+    /// Each client's pause between requests.
     pub rest: Duration,
     /// The keys that it writes and removes; it reads any.
     pub numbers: Range<u64>,
@@ -93,9 +91,9 @@ pub struct Kind {
     pub removes: bool,
     /// The nodes to ask, a random one each time.
     pub via: Vec<usize>,
-    /// Tells latencies apart; and each client stays with one node.
+    /// If set, records latencies by class of request, and pins each client to one node.
     pub split: Option<Arc<Split>>,
-    /// Of its draws.
+    /// The seed for the load's random choices.
     pub seed: u64,
 }
 
@@ -111,7 +109,7 @@ impl Traffic {
     /// Starts a load; `plan` says which servers its node numbers mean.
     ///
     /// # Errors
-    /// A sentence, when a client would have no key, or there is no thread to be had.
+    /// There are fewer keys than clients, or the thread cannot be started.
     pub fn start(plan: Plan, judge: &Arc<Judge>, kind: &Kind) -> Result<Self> {
         let keys = kind.numbers.clone().chain(kind.more.clone()).count();
         if keys < kind.clients {
@@ -143,7 +141,7 @@ impl Traffic {
     /// Lets requests under way end, and returns what was counted.
     ///
     /// # Errors
-    /// A sentence, when the load could not run.
+    /// The load could not run.
     pub fn stop(self) -> Result<Tally> {
         self.signals.stop.store(true, Ordering::Relaxed);
         match self.thread.join() {
@@ -161,7 +159,7 @@ struct Clients {
     count: usize,
     via: Arc<Mutex<Vec<usize>>>,
     random: Random,
-    /// What each client asked last, of which node and when.
+    /// Each client's request in flight, with its node and start time.
     under_way: Vec<Option<(Asked, usize, Instant)>>,
     split: Option<Arc<Split>>,
 }

@@ -1,4 +1,4 @@
-//! The same operation on many keys, a few at a time.
+//! Applies one write operation to many keys, a few at a time.
 
 use std::net::SocketAddr;
 
@@ -17,15 +17,15 @@ const CLIENTS: usize = 16;
 /// The servers to ask.
 #[derive(Clone, Copy, Debug)]
 pub struct Via<'a> {
-    /// All of them; numbers mean these.
+    /// The addresses of all servers, which `nodes` indexes.
     pub servers: &'a [SocketAddr],
     /// The format.
     pub format: Format,
-    /// Those to ask, a random one each time.
+    /// The servers to send to. Each write picks one at random.
     pub nodes: &'a [usize],
 }
 
-/// Tries an operation on each of these keys; those that were not acknowledged, and what was said instead.
+/// Applies `operation` once to each key. Returns the unacknowledged keys, each with its status or `None` for a timeout.
 ///
 /// # Errors
 /// Sockets that cannot be opened.
@@ -42,7 +42,7 @@ pub fn write_once(
         Some((Call { server: via.nodes[random.below(via.nodes.len())], ask }, asked))
     };
     let on_end = |asked: Asked, end: End<'_>| {
-        // Nothing is read, and a removal that finds nothing is one that happened in the round before.
+        // There are no reads to count. A REMOVE that finds no key has succeeded in an earlier round.
         judge.hear(asked, &end, &mut Observations::default(), String::new);
         let already_gone = operation == OperationKind::Remove && end.status() == Some(Status::NoSuchKey);
         if end.status() != Some(Status::Success) && !already_gone {

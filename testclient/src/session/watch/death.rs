@@ -65,11 +65,11 @@ pub struct Death {
     pub server: usize,
     /// Its address.
     pub address: SocketAddr,
-    /// How the death showed.
+    /// The symptom, such as a closed port.
     pub evidence: String,
     /// What it was sent after the last request that it answered, oldest first.
     pub unanswered: Vec<Arc<Sent>>,
-    /// The last request before those, other than a probe. A server may crash after it has replied.
+    /// The last request before `unanswered`, other than a probe. A server may crash after it has replied.
     pub previous: Option<Arc<Sent>>,
     /// The last request to another server, which may have forwarded it.
     pub elsewhere: Option<Arc<Sent>>,

@@ -58,9 +58,9 @@ struct State {
 /// The invalid replies during one stage.
 #[derive(Debug, Default)]
 pub struct BadReplies {
-    /// How many there were.
+    /// The number of invalid replies.
     pub count: u64,
-    /// The first of them.
+    /// The diagnosis of the first invalid reply.
     pub first: Option<BadReply>,
     /// Whether they have made a request time out.
     pub are_fatal: bool,
@@ -72,7 +72,7 @@ struct History {
     format: Option<Format>,
     /// Requests after the last one that it answered, oldest first.
     unanswered: VecDeque<Arc<Sent>>,
-    /// The last request before those.
+    /// The last request before those in `unanswered`.
     previous: Option<Arc<Sent>>,
     /// The first probe after the last reply.
     probe: Option<Arc<Sent>>,

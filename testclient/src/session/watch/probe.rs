@@ -111,7 +111,7 @@ impl Probe {
             for &index in &pending {
                 let Target { address, is_new } = targets[index];
                 if (is_new || 0 < round) && self.is_port_closed(&mut connected[index], address) {
-                    // Elsewhere, the error for the first probe may take several rounds to arrive.
+                    // Off loopback, the ICMP error for the first probe may take several rounds to arrive.
                     lives[index] = Life::Closed {
                         was_open: 0 < bad_replies[index] || 1 < round && address.ip().is_loopback(),
                     };

@@ -21,7 +21,7 @@ const HEAD_BYTES_MAX: usize = 64;
 const TAIL_BYTES_MAX: usize = 16;
 /// Bytes of an ID or a value that are printed.
 const FIELD_BYTES_MAX: usize = 32;
-/// So many equal bytes of two IDs are no coincidence.
+/// Two IDs with a common prefix of this length are taken to be related.
 const ID_MATCH_BYTES_MIN: usize = 4;
 /// U+FFFD in UTF-8, which a text decoder substitutes for invalid bytes.
 const REPLACEMENT_CHARACTER: &[u8] = "\u{fffd}".as_bytes();
