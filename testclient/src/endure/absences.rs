@@ -1,13 +1,13 @@
-//! Nodes that are away for a long while and come back with all that they knew.
+//! The `suspend` scenarios: nodes are paused for a long time, and resume with their stale data.
 
 use std::time::{Duration, Instant};
 
 use super::trial::{Tolerance, Trial};
 use crate::session::cluster::StageResult;
 
-/// Load before the fault.
+/// How long the load runs before the fault.
 const LOAD_BEFORE: Duration = Duration::from_secs(2);
-/// After the resume nothing is read for this long: what comes back must come back without reads.
+/// Nothing is read for this long after the resume, so that the nodes must catch up without read repair.
 const UNREAD_AFTER_RESUME: Duration = Duration::from_secs(30);
 /// How long the members may take to agree which of them are alive.
 const COUNTS_MAX: Duration = Duration::from_secs(15);
@@ -18,8 +18,8 @@ pub fn suspend(trial: &mut Trial) -> StageResult {
     stand_still(trial, Tolerance::None)
 }
 
-/// The same with memory for few hints, so that no member can tell the two what they have missed. They, or the others,
-/// have to find the differences, and that may take its time.
+/// Like [`suspend`], with too little hint memory for all missed writes. Anti-entropy must find the differences, so
+/// wrong reads are tolerated until the convergence deadline.
 pub fn suspend_few_hints(trial: &mut Trial) -> StageResult {
     stand_still(trial, Tolerance::Delay)
 }

@@ -1,4 +1,4 @@
-//! What can be asked of `endure`.
+//! The command-line options of `endure`.
 
 use std::path::PathBuf;
 

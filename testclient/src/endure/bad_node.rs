@@ -1,19 +1,17 @@
-//! One bad node among good ones: what it costs the cluster, as ratios to healthy runs of the same session.
+//! The `bad-node` scenario: measures what one degraded node costs the cluster, relative to interleaved healthy runs.
 //!
-//! It is made bad in five ways, one after the other: its traffic is 300 ms late in each direction, or 30 % of its
-//! packets are lost in each direction (left out where there can be no emulated network), it stands still
-//! half of the time, its receive buffer is tiny, or it shares a core with programs that never rest (and is compared
-//! with runs beside such a core).
+//! The node is degraded in five ways in turn: 300 ms of delay in each direction, 30 % packet loss in each direction
+//! (both skipped without an emulated network), being paused half of the time, a tiny receive buffer, and sharing a core
+//! with busy loops. The baseline for the last also has a busy core.
 //!
-//! Every client stays with one node: those of the bad node are its own share, and have to live with it. So goodput over
-//! all clients may fall by that share, one in as many as there are nodes, and anything beyond is what the others
-//! suffer. Latencies are told apart in the same way: a request for a key that the bad node does not hold, asked of
-//! another node, must not notice anything. The nodes themselves tell which of them hold a key (the private 0x27).
+//! Each client is pinned to one node. With N nodes, total goodput may thus fall by the 1/N of the bad node's clients,
+//! and any further drop is harm to the others. Latencies are split too: a request sent to another node, for a key that
+//! the bad node does not hold, must be unaffected. The nodes report each key's replicas (private command 0x27).
 //!
-//! A p99 of a few milliseconds is easily disturbed by whatever else a small machine does: healthy runs may differ by
-//! more than what is promised. So their ratios are reported beside the others'. A p99 ratio breaks no claim if it is
-//! within what nine tenths of the healthy ones stay below; the report says when that was needed. The simulator asks the
-//! same question without a machine (`sim/suite/bad_node_tests`).
+//! On a small machine, a p99 of a few milliseconds is so noisy that healthy runs may differ by more than the limit.
+//! Their ratios are therefore reported too. A p99 ratio also passes if it is within the 90th percentile of the healthy
+//! ratios, and the report says when that was needed. The simulator tests the same property without machine noise
+//! (`sim/suite/bad_node_tests`).
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -31,26 +29,26 @@ use crate::session::judge::traffic::{Kind, Share, Split};
 use violet_results::table::Table;
 use violet_results::words::milliseconds;
 
-/// Length of each run, and how often all ways are gone through.
+/// The default length of each run, and the default number of passes over all degradations.
 const RUN_SECONDS: u64 = 6;
 const ROUNDS: usize = 3;
-/// Load before a run that does not count: with a bad node, the time that the others have to get over it.
+/// The unmeasured load before a run. The longer one gives the cluster time to adapt to a bad node.
 const WARM_UP: Duration = Duration::from_secs(3);
 const GET_OVER_IT: Duration = Duration::from_secs(10);
-/// Clients for each node, and how long each rests: the machine must not be the limit, or a node that does
-/// nothing would be a gain for the others.
+/// The clients per node, and their pause between requests. The load must not saturate the machine, or an idle bad node
+/// would speed up the others.
 const CLIENTS_PER_NODE: usize = 2;
 const REST: Duration = Duration::from_millis(10);
-/// How bad the link is.
+/// The emulator commands that degrade the node's link.
 const LATE: &str = "bad n1 delay=300ms";
 const LOSSY: &str = "bad n1 loss=30%";
-/// Programs that share the node's core.
+/// The number of busy-loop processes that share the node's core.
 const SPINNERS: usize = 2;
-/// What is promised, medians over the rounds.
+/// The pass limits, for the median ratios over all rounds.
 const GOODPUT_RATIO_MIN: f64 = 0.85;
 const P99_RATIO_MAX: f64 = 1.5;
 
-/// A way of being bad.
+/// A way to degrade a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Delay,
@@ -78,7 +76,7 @@ impl Way {
     }
 }
 
-/// The bad node and what it has to do with the load.
+/// The node to degrade, the cluster, and the latency histograms split by that node's involvement.
 struct Subject {
     node: usize,
     everyone: Vec<usize>,
@@ -88,14 +86,14 @@ struct Subject {
 #[derive(Clone, Copy, Debug)]
 struct Run {
     good_per_second: f64,
-    /// Of each share.
+    /// The p99 latency for each entry of [`SHARES`].
     p99_ms: [f64; 3],
     unanswered: u64,
 }
 
 const SHARES: [Share; 3] = [Share::Others, Share::ItsKeys, Share::ItsClients];
 
-/// Bad and healthy runs in turn: the machine is not the same from minute to minute.
+/// Runs the scenario. Degraded and healthy runs alternate, because the machine's speed drifts.
 pub fn bad_node(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     let node = network::apart(everyone.len());
@@ -164,7 +162,7 @@ fn measure(trial: &mut Trial, subject: &Subject, name: &str, warm_up: Duration) 
     })
 }
 
-/// A run of this way, and what to compare it with if not with the healthy runs before and after.
+/// Measures one degraded run. Also returns its baseline runs, if it needs other ones than the adjacent healthy runs.
 fn measure_way(trial: &mut Trial, subject: &Subject, way: Way) -> Result<(Run, Option<[Run; 2]>), Finding> {
     let pid = trial.nodes.pid(subject.node);
     let pid = pid.ok_or_else(|| Finding::Undecided(format!("node {} is not running", subject.node)))?;
@@ -192,7 +190,7 @@ fn measure_way(trial: &mut Trial, subject: &Subject, way: Way) -> Result<(Run, O
         }
         Way::BusyCore => {
             let spinners = Spinners::start()?;
-            // A core that never rests costs all nodes on a small machine; the node is to be compared with that.
+            // On a small machine a busy core slows all nodes, so the baseline needs one too.
             let before = measure(trial, subject, "healthy, beside a busy core", WARM_UP)?;
             Spinners::join(pid)?;
             let run = bad(trial)?;
@@ -214,12 +212,11 @@ fn restart(trial: &mut Trial, subject: &Subject, settings: &[&str]) -> StageResu
     Ok(())
 }
 
-/// Programs that do nothing but run; they end when this is dropped.
+/// Busy-loop processes, which are killed on drop.
 struct Spinners(Vec<Child>);
 
 impl Spinners {
-    /// They run on one core, and only when no other process wants to (`SCHED_IDLE`): the other nodes merely happen to
-    /// be on the same machine.
+    /// Starts the busy loops on core 0 with `SCHED_IDLE`, so that they yield to the healthy nodes.
     fn start() -> Result<Self, Finding> {
         let mut spinners = Self(Vec::new());
         for _ in 0..SPINNERS {
@@ -230,7 +227,7 @@ impl Spinners {
         Ok(spinners)
     }
 
-    /// From now on a node shares the core with them, as an equal.
+    /// Pins a node to the busy loops' core, with the same scheduling policy.
     fn join(pid: Pid) -> StageResult {
         let pid = pid.as_raw_nonzero().to_string();
         for command in [["taskset", "-acp", "0"], ["chrt", "-aip", "0"]] {
@@ -250,7 +247,7 @@ impl Spinners {
 impl Drop for Spinners {
     fn drop(&mut self) {
         for spinner in &mut self.0 {
-            // One that has ended already is as good.
+            // These fail only if the process has already exited.
             let _ = spinner.kill();
             let _ = spinner.wait();
         }
@@ -265,7 +262,7 @@ struct Round {
     compared: [Run; 2],
 }
 
-/// The ratios of a figure to the mean of the runs that it is compared with, of each round.
+/// For each round of `way`, the degraded run's figure divided by the mean of its baselines. The result is sorted.
 fn ratios(runs: &[Round], way: Way, of: impl Fn(&Run) -> f64) -> Vec<f64> {
     let of_way = runs.iter().filter(|round| round.way == way);
     let ratio = |round: &Round| 2.0 * of(&round.bad) / (of(&round.compared[0]) + of(&round.compared[1]));
@@ -274,8 +271,7 @@ fn ratios(runs: &[Round], way: Way, of: impl Fn(&Run) -> f64) -> Vec<f64> {
     ratios
 }
 
-/// The ratios of a figure of each healthy run to the mean of the healthy runs before and after: what the machine
-/// alone does to the ratios of the bad ones.
+/// Measures machine noise: each healthy run's figure divided by the mean of its two neighbours. The result is sorted.
 fn ratios_of_healthy(healthy: &[Run], of: impl Fn(&Run) -> f64) -> Vec<f64> {
     let of_run = |runs: &[Run]| 2.0 * of(&runs[1]) / (of(&runs[0]) + of(&runs[2]));
     let mut ratios: Vec<f64> = healthy.windows(3).map(of_run).collect();
@@ -283,13 +279,13 @@ fn ratios_of_healthy(healthy: &[Run], of: impl Fn(&Run) -> f64) -> Vec<f64> {
     ratios
 }
 
-/// The healthy runs, in the order in which they were.
+/// The healthy runs in chronological order.
 fn healthy_of(runs: &[Round]) -> Vec<Run> {
     let first = runs.first().map(|round| round.healthy[0]);
     first.into_iter().chain(runs.iter().map(|round| round.healthy[1])).collect()
 }
 
-/// `noise`: what nine tenths of the ratios of healthy runs stay below.
+/// Checks the goodput and p99 ratios of one degradation. `noise` is the 90th percentile of the healthy runs' p99 ratios.
 fn judge(trial: &mut Trial, way: Way, runs: &[Round], noise: f64) {
     let goodput = median(&ratios(runs, way, |run| run.good_per_second));
     let p99 = median(&ratios(runs, way, |run| run.p99_ms[0]));

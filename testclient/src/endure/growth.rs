@@ -1,4 +1,4 @@
-//! A cluster that grows from one node to many and shrinks back to one, with everything on it.
+//! The `grow-shrink` scenario: a cluster grows from one node to many and shrinks back to one, keeping all its data.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,13 +10,13 @@ use super::trial::{Tolerance, Trial};
 use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::traffic::{Kind, Traffic};
 
-/// The private command that tells a node to hand its data over and end.
+/// The private command that tells a node to hand its data over and exit.
 const LEAVE: u32 = 0x24;
 /// How long a node may take to hand its data over.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
-/// So many join, and leave, at the same time at the end of each way.
+/// The number of nodes that join together in the last growth step, and leave together in the last shrink step.
 const AT_ONCE: usize = 3;
-/// A light load: a few clients, each with a long rest.
+/// The clients of the light load, and their pause between requests.
 const LIGHT_CLIENTS: usize = 4;
 const LIGHT_REST: Duration = Duration::from_millis(20);
 
@@ -33,7 +33,7 @@ pub fn grow_shrink(trial: &mut Trial) -> StageResult {
     for newcomers in groups(&(1..count).collect::<Vec<_>>()) {
         join(trial, &traffic, &mut living, &newcomers)?;
     }
-    // The first node is not special: another one is the last.
+    // A random node remains, to show that the first node is not special.
     let mut leavers = trial.shuffled(&living);
     leavers.pop();
     for group in groups(&leavers) {
@@ -44,7 +44,7 @@ pub fn grow_shrink(trial: &mut Trial) -> StageResult {
     Ok(())
 }
 
-/// One by one, the last three together.
+/// Splits nodes into groups of one, except that the last [`AT_ONCE`] form one group.
 fn groups(nodes: &[usize]) -> Vec<Vec<usize>> {
     let single = nodes.len().saturating_sub(AT_ONCE);
     let mut groups: Vec<Vec<usize>> = nodes[..single].iter().map(|&node| vec![node]).collect();

@@ -1,9 +1,9 @@
-//! The cluster in two halves that cannot hear each other, each under load of its own.
+//! The `halves` scenario: a network partition splits the cluster in two, and both halves take writes.
 //!
-//! A third of the busy keys is written in the left half only, a third in the right one only, and a third in
-//! both. While the halves are cut nothing is read: a half without any holder of a key cannot know it. After
-//! they are joined the judge's rule applies to everything: what only one half wrote must be there, and of
-//! what both wrote the later acknowledged wins, or any of those that ran at the same time.
+//! A third of the load's keys is written only in the left half, a third only in the right, and a third in both. Nothing
+//! is read during the partition, because a half may have no holder of a key. After it heals, the judge's rule applies
+//! to all keys: what only one half wrote must be present, and where both wrote, the later acknowledged write wins, or
+//! any of several concurrent ones.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +13,15 @@ use crate::session::judge::traffic::{Kind, Traffic};
 
 /// Load before the cut, and after the halves are joined.
 const LOAD_AROUND: Duration = Duration::from_secs(3);
-/// Reads under way at the cut could not be judged, so reading ends so long before.
+/// Reads stop this long before the partition, because those in flight at that moment could not be verified.
 const READS_END_BEFORE: Duration = Duration::from_secs(1);
 /// How long each half may take to count exactly its own members.
 const COUNTS_MAX: Duration = Duration::from_secs(20);
-/// Each half's clients, and how long they rest.
+/// The clients of each half, and their pause between requests.
 const CLIENTS: usize = 4;
 const REST: Duration = Duration::from_millis(5);
 
-/// Cuts, waits, joins.
+/// Runs the scenario.
 pub fn halves(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     if everyone.len() < 2 {
@@ -48,7 +48,7 @@ pub fn halves(trial: &mut Trial) -> StageResult {
     after(trial, &everyone)
 }
 
-/// Cuts, lets each half count itself, waits, joins; when that was.
+/// Partitions the network, checks each half's member count, waits, and heals it. Returns the time of healing.
 fn cut_and_join(trial: &mut Trial, left: &[usize], right: &[usize]) -> Result<Instant, Finding> {
     trial.change_network("partition n1 with n2")?;
     let cut = Instant::now();
@@ -63,7 +63,7 @@ fn cut_and_join(trial: &mut Trial, left: &[usize], right: &[usize]) -> Result<In
     Ok(Instant::now())
 }
 
-/// Once everything is right, the cluster must be as good as any.
+/// Checks that the converged cluster serves a normal load without any wrong read.
 fn after(trial: &mut Trial, everyone: &[usize]) -> StageResult {
     trial.judge.allow_reads(true);
     let traffic = trial.load(everyone)?;

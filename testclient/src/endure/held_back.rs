@@ -1,8 +1,8 @@
-//! A machine that stood still, as a node on it sees that: its clocks are held back.
+//! Emulates a host suspend or a VM pause by setting a node's clocks back.
 //!
-//! When a process was only stopped, all clocks have gone on. When a machine was suspended, the steady clock
-//! (`CLOCK_MONOTONIC`) has not, and when a guest was paused, none has. A small library shows a node the same; it is
-//! built where it is needed. `tests/processes/suspended.rs` of the server uses this file, too.
+//! All clocks advance during SIGSTOP. `CLOCK_MONOTONIC` does not advance during a host suspend, and no clock does
+//! during a VM pause. A small `LD_PRELOAD` library, compiled on demand, reproduces this for a node. The server's
+//! `tests/processes/suspended.rs` uses this file too.
 
 use std::ffi::OsString;
 use std::fs;
@@ -16,10 +16,10 @@ use violet_cli_support::process;
 
 const SOURCE: &str = include_str!("held_back.c");
 
-/// Builds a library that a program is started with, in a directory that is made if it is not there.
+/// Compiles C source to a library for `LD_PRELOAD` in `directory`, which is created if needed. Returns the library's path.
 ///
 /// # Errors
-/// What is missing here.
+/// The files cannot be written, or `cc` is missing or fails.
 pub fn build(directory: &Path, name: &str, source: &str) -> Result<PathBuf> {
     fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     let directory = directory.canonicalize().with_context(|| directory.display().to_string())?;
@@ -32,7 +32,7 @@ pub fn build(directory: &Path, name: &str, source: &str) -> Result<PathBuf> {
     Ok(library)
 }
 
-/// The clocks of one node.
+/// Controls the clock offset of one node.
 #[derive(Debug)]
 pub struct HeldBack {
     library: PathBuf,
@@ -41,11 +41,11 @@ pub struct HeldBack {
 }
 
 impl HeldBack {
-    /// Those of a node that is yet to be started; `directory` is its own. With `are_all` no clock shows that time has
-    /// passed, else only the steady one does not.
+    /// Prepares the library in `directory`, which must be unique to a node that has not started yet. With `are_all`,
+    /// all clocks are set back, and otherwise only the monotonic one.
     ///
     /// # Errors
-    /// What is missing here.
+    /// The library or its control file cannot be created.
     pub fn new(directory: &Path, are_all: bool) -> Result<Self> {
         let library = build(directory, "held_back", SOURCE)?;
         let file = library.with_file_name("stood_still");
@@ -62,16 +62,16 @@ impl HeldBack {
             .collect()
     }
 
-    /// Whether this process reads them: a static program asks the kernel itself.
+    /// Whether the process has loaded the library. A statically linked one has not.
     pub fn reach(&self, pid: Pid) -> bool {
         let maps = process::read(pid.as_raw_pid().cast_unsigned(), "maps").unwrap_or_default();
         maps.contains(&*self.library.to_string_lossy())
     }
 
-    /// From now on the clocks are behind by this; to be said before the node goes on.
+    /// Makes the clocks lag by `time`. Call it before resuming the node.
     ///
     /// # Errors
-    /// A sentence, when the file cannot be written.
+    /// The file cannot be written.
     pub fn by(&self, time: Duration) -> Result<()> {
         let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         fs::write(&self.file, nanos.to_le_bytes()).with_context(|| self.file.display().to_string())

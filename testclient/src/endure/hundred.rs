@@ -1,4 +1,4 @@
-//! A grader's treatment of a large cluster on one machine: a pause of all, a suspension, too many clients, and crashes.
+//! The `hundred` scenario: a large cluster on one machine faces a pause of all nodes, then of some, overload, and crashes.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::OperationKind;
 use crate::session::judge::traffic::{Kind, Traffic};
 
-/// One node in so many is suspended.
+/// One in this many nodes is suspended.
 const SUSPENDED_ONE_IN: usize = 10;
 const CLIENTS: usize = 1_024;
 const LOAD_BEFORE: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Nodes that keep their data: killed all at once, without power, and with an old copy of a directory.
+//! Scenarios for nodes with data directories: killing all at once, power cuts, and restarting from an old copy.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,20 +11,20 @@ use super::trial::{Tolerance, Trial};
 use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::OperationKind;
 
-/// What was acknowledged so long before a kill is there afterwards: 10 ms and a busy machine.
+/// A write acknowledged this long before a kill must survive: 10 ms, plus a margin for a busy machine.
 const WRITTEN_WITHIN: Duration = Duration::from_millis(150);
-/// The same of a power cut: `flush-ms` and one sync.
+/// A write acknowledged this long before a power cut must survive: `flush-ms` plus one fsync.
 const DURABLE_WITHIN: Duration = Duration::from_millis(400);
-/// Load before each round's end.
+/// How long the load runs before each kill, by default.
 const LOAD_SECONDS: u64 = 2;
-/// Nodes come back within this time.
+/// The mean time over which the restarts of all nodes are staggered.
 const BACK_WITHIN_MILLIS: usize = 3_000;
 
-/// Directories for all nodes, empty.
+/// Gives each node an empty data directory, and returns the paths.
 pub(super) fn give_directories(trial: &mut Trial, everyone: &[usize]) -> Result<Vec<PathBuf>, Finding> {
     let directories: Vec<PathBuf> = everyone.iter().map(|&node| directory_of(trial, node)).collect();
     for (&node, directory) in everyone.iter().zip(&directories) {
-        // Of the last run; there may be none.
+        // Remove the previous run's directory, if any.
         let _ = fs::remove_dir_all(directory);
         trial.nodes.set(node, &[&format!("data={}", directory.display())]);
     }
@@ -43,12 +43,12 @@ pub fn restart_full(trial: &mut Trial) -> StageResult {
     end_all_again_and_again(trial, &everyone, Some(WRITTEN_WITHIN), |_, _| Ok(()), &[]).map(drop)
 }
 
-/// The same, and each disk loses what was not synced.
+/// Like [`restart_full`], and each disk may also lose what was not fsynced.
 pub fn power_cut(trial: &mut Trial) -> StageResult {
     cut_power(trial, Some(DURABLE_WITHIN), |_, _| Ok(()))
 }
 
-/// The same with `durability=sync`, so without a grace period.
+/// Like [`power_cut`] with `durability=sync`, so no acknowledged write may be lost.
 pub fn power_cut_sync(trial: &mut Trial) -> StageResult {
     cut_power(trial, None, |_, _| Ok(()))
 }
@@ -73,7 +73,8 @@ pub(super) fn cut_power(trial: &mut Trial, grace: Option<Duration>, prepare: Pre
     Ok(())
 }
 
-/// Cuts the power of `machines` too, if there are any. Returns the number of unsynced pages that the cuts hit.
+/// In each round, kills all nodes under load, emulates a power cut on any `machines`, restarts and verifies. Returns
+/// the number of unsynced pages that the cuts hit.
 fn end_all_again_and_again(
     trial: &mut Trial,
     everyone: &[usize],
@@ -118,7 +119,7 @@ fn end_all_again_and_again(
     Ok(pages)
 }
 
-/// One node gets a copy of its directory back that is older than what it wrote since.
+/// Restarts one node from an outdated copy of its data directory. No stale value or removed key may return.
 pub fn old_copy(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     let directories = give_directories(trial, &everyone)?;
@@ -154,7 +155,7 @@ fn end(trial: &mut Trial, node: usize) -> StageResult {
 }
 
 fn copy_directory(from: &Path, to: &Path) -> Result<()> {
-    // There may be none.
+    // The target directory may not exist.
     let _ = fs::remove_dir_all(to);
     let copied = fs::create_dir_all(to).and_then(|()| {
         for entry in fs::read_dir(from)? {

@@ -1,4 +1,4 @@
-//! Machines that stand still with everything on them, clocks included.
+//! The `machine-stops` scenario: a host suspend and a VM pause, which freeze a node together with its clocks.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +7,14 @@ use super::trial::{Tolerance, Trial};
 use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::OperationKind;
 
-/// A guest knows nothing of its pause before another member sends it something. They do that several times a second;
-/// the rest of this time is for reads that wait until the node has caught up.
+/// How soon after a resume all reads must be correct. A paused VM learns of its pause only from another member's
+/// message, which comes several times a second. The rest is for reads that wait until the node has caught up.
 const OLD_READS_MAX: Duration = Duration::from_secs(5);
 /// How long the members may take to agree that all are there.
 const COUNTS_MAX: Duration = Duration::from_secs(15);
 
-/// A machine is suspended, and then a guest paused, while the others write every key anew. The first serves nothing
-/// old, the second only until it hears of another member, and both are members as before.
+/// Emulates a host suspend and then a VM pause, while the other nodes overwrite every key. The suspended node must
+/// serve no stale value, the paused one only until it hears from another member, and both must be members again.
 pub fn stand_still(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     let order = trial.shuffled(&everyone);
@@ -47,7 +47,7 @@ pub fn stand_still(trial: &mut Trial) -> StageResult {
         let took = swept.converged_after.unwrap_or(Duration::MAX);
         trial
             .claim(took <= OLD_READS_MAX, || format!("{after}: node {node} served stale reads for too long"));
-        // What it acknowledges is with the others: they take what it sends.
+        // The other nodes must accept the writes that the resumed node replicates.
         write_all(trial, &[node])?;
         trial.sweep(&format!("{after}, written by it"), &everyone, Instant::now(), Tolerance::None)?;
         trial.await_counts(&after, &everyone, COUNTS_MAX);
@@ -56,7 +56,7 @@ pub fn stand_still(trial: &mut Trial) -> StageResult {
     Ok(())
 }
 
-/// Stops a node and its clocks while the others write all keys; when it went on.
+/// Pauses a node and its clocks while all keys are written through `others`. Returns the time of the resume.
 fn stop_for_a_while(
     trial: &mut Trial,
     node: usize,

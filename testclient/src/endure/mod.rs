@@ -1,9 +1,8 @@
-//! The `endure` command: node processes of its own, treated badly under load, judged over the public
-//! protocol alone.
+//! The `endure` command: starts Violet nodes, injects faults under load, and verifies the data over the client protocol.
 //!
-//! Every scenario starts its cluster, writes keys, does harm while a load goes on, and then reads every
-//! key through every node. The judge knows what was acknowledged and when; the report says which claims did not hold and
-//! how long everything took. The scenarios are the files beside this one.
+//! A scenario starts its cluster, writes keys, injects faults while a load runs, and then reads every key through every
+//! node. The judge tracks what was acknowledged and when. The report lists the failed assertions ("broken claims") and
+//! the timings. The scenarios are in the submodules.
 
 mod absences;
 mod arguments;
@@ -50,7 +49,7 @@ use violet_results::table::Table;
 struct Scenario {
     name: &'static str,
     about: &'static str,
-    /// Nodes and keys unless told otherwise.
+    /// The defaults for `--nodes` and `--keys`.
     nodes: usize,
     keys: u64,
     /// Settings of its nodes, NAME=VALUE.
@@ -331,7 +330,7 @@ struct EndureRecord {
     scenarios: Vec<Record>,
 }
 
-/// Runs the command; whether every claim of every scenario held.
+/// Runs the command. Returns whether every scenario passed, or was skipped with `--allow-skip`.
 ///
 /// # Errors
 /// Wrong usage, in one sentence.
@@ -348,7 +347,7 @@ pub fn run(arguments: &EndureArguments) -> Result<bool> {
     let mut records = Vec::new();
     for scenario in chosen {
         println!("\n{}: {}; seed {seed}", scenario.name, scenario.about);
-        // An emulated network takes the thread that makes it in.
+        // Creating an emulated network moves the thread into its namespace, so each scenario gets its own thread.
         let record = thread::scope(|scope| scope.spawn(|| run_one(scenario, arguments, seed)).join());
         let record = record.unwrap_or_else(|_| Err(anyhow!("{} panicked", scenario.name)))?;
         print(&record);
@@ -407,7 +406,7 @@ fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Resul
     let is_emulated = scenario.layout != Layout::Loopback && obstacle.is_none();
     let addresses = network::addresses(scenario.layout, is_emulated, arguments.port, count)?;
     let program = arguments.violet.clone().context("specify the violet binary with --violet")?;
-    // A relative path would be looked for in the search path.
+    // A bare file name would be looked up in `PATH`.
     let whole = |path: &PathBuf| path.canonicalize().with_context(|| path.display().to_string());
     let recipe = Recipe {
         program: whole(&program)?,
@@ -442,7 +441,7 @@ fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Resul
     })
 }
 
-/// What the user sets comes before what the scenario sets; a node takes every setting once.
+/// Merges the scenario's node settings with the user's, which take precedence. A node accepts each setting only once.
 fn settings(scenario: &Scenario, given: &[String]) -> Vec<String> {
     let name = |setting: &str| setting.split('=').next().unwrap_or_default().to_owned();
     let is_given = |setting: &&&str| given.iter().any(|given| name(given) == name(setting));
@@ -483,7 +482,7 @@ fn print(record: &Record) {
         println!("          {reason}");
     }
     for broken in &record.broken {
-        // The examples stand above, where it happened.
+        // The examples were already printed when the failure occurred.
         println!("          {}", broken.split("; first: ").next().unwrap_or(broken));
     }
 }

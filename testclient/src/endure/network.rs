@@ -1,7 +1,6 @@
-//! Where the nodes of a scenario are: all on loopback, or at two places of an emulated network (`violet-world`), whose
-//! links can be cut or made bad.
+//! The network of a scenario: loopback, or an emulated network (`violet-world`) whose links can be cut or degraded.
 //!
-//! Whoever makes such a network is moved into it, so a scenario with one runs in a thread of its own.
+//! The thread that creates an emulated network enters its namespace, so a scenario runs in its own thread.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -17,14 +16,14 @@ use crate::servers::nodes::Nodes;
 pub enum Layout {
     /// All on loopback.
     Loopback,
-    /// The first half at one place, the others at another, and this program reaches both.
+    /// Each half of the nodes is on its own emulated host, and the test client reaches both.
     Halves,
-    /// All where this program is, but for the one in the middle. On loopback where there can be no network.
+    /// The middle node is on its own emulated host, and the others are with the test client. Falls back to loopback.
     OneApart,
 }
 
 impl Layout {
-    /// The place of each node; at 0 is this program.
+    /// The emulated host of each node. Host 0 is the test client's.
     fn places(self, count: usize) -> Vec<usize> {
         let place = |node: usize| match self {
             Self::Loopback => 0,
@@ -40,10 +39,10 @@ pub fn apart(count: usize) -> usize {
     count / 2
 }
 
-/// Addresses on successive ports; `is_emulated` if there is a network.
+/// The nodes' addresses, on consecutive ports from `port`. They are on loopback unless `is_emulated`.
 ///
 /// # Errors
-/// A sentence, when there are not as many ports.
+/// A port would exceed 65,535.
 pub fn addresses(layout: Layout, is_emulated: bool, port: u16, count: usize) -> Result<Vec<SocketAddr>> {
     let address = |(node, place): (usize, usize)| {
         let port = u16::try_from(usize::from(port) + node).map_err(|_| anyhow!("port {port} + {node}"))?;
@@ -57,17 +56,17 @@ pub fn addresses(layout: Layout, is_emulated: bool, port: u16, count: usize) -> 
     layout.places(count).into_iter().enumerate().map(address).collect()
 }
 
-/// A network that is up. It is gone when this is dropped.
+/// An emulated network, which is removed on drop.
 pub struct Network {
     layout: Layout,
     session: Session,
 }
 
 impl Network {
-    /// Makes it, and moves the calling thread into it. However the program ends, the kernel removes the rest.
+    /// Creates the network and moves the calling thread into it. The kernel cleans up however the program exits.
     ///
     /// # Errors
-    /// A sentence that names what failed.
+    /// The namespaces or the emulator cannot be set up.
     pub fn enter(layout: Layout) -> Result<Self> {
         resources::keep_private().context("cannot set up a mount namespace")?;
         let place = Place::new(&Path::new(resources::COPIES).join("endure"), None, None)?;
@@ -77,7 +76,7 @@ impl Network {
         Ok(Self { layout, session })
     }
 
-    /// Lets each node start at its place.
+    /// Assigns each node the network namespace of its emulated host.
     pub fn place(&self, nodes: &mut Nodes) {
         let places = self.layout.places(nodes.addresses().len());
         for (node, place) in places.into_iter().enumerate().filter(|(_, place)| 0 < *place) {
@@ -85,7 +84,7 @@ impl Network {
         }
     }
 
-    /// Changes links, by a command of the emulator; the places are `n1` and `n2`.
+    /// Changes links with an emulator command, in which the hosts are named `n1` and `n2`.
     ///
     /// # Errors
     /// The router has ended.

@@ -1,7 +1,7 @@
-//! What a power cut leaves of a node's data directory, without one.
+//! Emulates the effect of a power cut on a node's data directory.
 //!
-//! A small library notes what each write of the node replaces, until it is synced. When the node has been killed, some of
-//! the pages that were not synced get back what they had, some do not, and some are torn.
+//! An `LD_PRELOAD` library journals the bytes that each write replaces, and each fsync. After the node is killed, each
+//! page that was not fsynced is randomly reverted, kept or torn.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -17,7 +17,7 @@ use crate::values::Random;
 
 const SOURCE: &str = include_str!("power_loss.c");
 const PAGE_BYTES: usize = 4_096;
-/// What a disk writes whole.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 /// Under load, some node begins an fsync within this time. Otherwise the power is cut anyway.
 const FSYNC_WITHIN: Duration = Duration::from_secs(10);
@@ -32,10 +32,10 @@ pub struct PowerLoss {
 }
 
 impl PowerLoss {
-    /// That of a node that is yet to be started; `directory` is its own.
+    /// Builds the library in `directory`, which must be unique to a node that has not started yet.
     ///
     /// # Errors
-    /// What is missing here.
+    /// The library cannot be built.
     pub fn new(directory: &Path) -> Result<Self> {
         let library = build(directory, "power_loss", SOURCE)?;
         let due = library.with_file_name("due");
@@ -55,7 +55,7 @@ impl PowerLoss {
     /// `durability=sync` each write is fsynced at once.
     ///
     /// # Errors
-    /// A sentence, when a file cannot be written.
+    /// A file cannot be written.
     pub fn await_fsync(machines: &[Self]) -> Result<()> {
         for machine in machines {
             fs::write(&machine.due, "").with_context(|| machine.due.display().to_string())?;
@@ -67,10 +67,10 @@ impl PowerLoss {
         Ok(())
     }
 
-    /// The machine has lost power. The node was killed; returns how many pages of `data` were not safe.
+    /// Applies a power cut to the directory `data` of a killed node. Returns the number of pages that were not fsynced.
     ///
     /// # Errors
-    /// A sentence, when a file cannot be read or written.
+    /// A file cannot be read or written.
     pub fn strike(&self, data: &Path, random: &mut Random) -> Result<usize> {
         // The node has deleted it if it began an fsync.
         let _ = fs::remove_file(&self.due);
@@ -91,7 +91,7 @@ impl PowerLoss {
     }
 }
 
-/// Slot and place of each page that was written and not synced, and what it had when it was last safe.
+/// Maps the slot and offset of each page that was written but not fsynced to its last durable contents.
 fn unsynced_pages(mut journal: &[u8]) -> BTreeMap<(i64, usize), &[u8]> {
     let mut pages = BTreeMap::new();
     while let Some((head, rest)) = journal.split_first_chunk::<24>() {

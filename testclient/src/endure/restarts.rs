@@ -1,4 +1,4 @@
-//! Nodes that are killed and come back empty: one by one, in pairs, in turn, and all at once.
+//! Restart scenarios: single nodes, pairs, rolling restarts, rolling upgrades, and the whole cluster.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,13 @@ use super::trial::{CONVERGED_MAX, Tolerance, Trial};
 use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::OperationKind;
 
-/// Load between faults.
+/// How long the load runs between faults, by default.
 const LOAD_BETWEEN_SECONDS: u64 = 2;
-/// How soon after a restart of everything the counts must be right.
+/// How soon after a full cluster restart all nodes must report the right member count.
 const COUNTS_AFTER_MASS_RESTART: Duration = Duration::from_secs(15);
-/// Within this all nodes are killed and started again.
+/// Killing and restarting all nodes should take at most this long. A slower round gets a remark.
 const MASS_RESTART: Duration = Duration::from_secs(2);
-/// Pauses between the nodes that are restarted in turn, all together.
+/// The sum of the pauses when [`all_in_turn`] restarts the nodes.
 const IN_TURN: Duration = Duration::from_secs(1);
 
 /// Each node once, then all again in pairs: kill -9, restart at once with the same command, under load.
@@ -46,12 +46,12 @@ pub fn restart_empty(trial: &mut Trial) -> StageResult {
     Ok(())
 }
 
-/// One node after the other is told to end, or killed, and started again; healed in between.
+/// A rolling restart with SIGTERM and another with SIGKILL, waiting for repair after each node.
 pub fn rolling_restart(trial: &mut Trial) -> StageResult {
     one_by_one(trial, [("SIGTERM", end), ("kill -9", |trial, node, _| trial.nodes.kill(&[node]))])
 }
 
-/// A cluster of another release becomes this one, node by node, and goes back, with its data on disk.
+/// A rolling upgrade from the `--other` release to this one and a rollback, with data directories.
 pub fn upgrade(trial: &mut Trial) -> StageResult {
     if !trial.nodes.has_other() {
         let how = "specify the violet binary of another release with --other, or use 'make upgrade'";
@@ -75,10 +75,10 @@ pub fn upgrade(trial: &mut Trial) -> StageResult {
     )
 }
 
-/// Takes a node down; the text says when that is.
+/// Takes a node down. The string labels the step in the report.
 type Down = fn(&mut Trial, usize, &str);
 
-/// Twice each node is taken down and started again, under load; healed in between.
+/// Starts and fills a cluster, runs one rolling restart under load for each of `ways`, and verifies all keys.
 fn one_by_one(trial: &mut Trial, ways: [(&str, Down); 2]) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     trial.start_cluster(&everyone)?;
@@ -112,7 +112,7 @@ pub(super) fn roll(trial: &mut Trial, everyone: &[usize], ways: &[(&str, Down)])
     Ok(())
 }
 
-/// Tells a node to end, so that it may say good-bye, and kills it if it does not.
+/// Stops a node gracefully with SIGTERM. If it does not exit, records a failure and kills it.
 pub(super) fn end(trial: &mut Trial, node: usize, when: &str) {
     match trial.nodes.terminate(node) {
         Ok(took) => trial.figure(format!("{when}: ended after"), took.as_secs_f64(), "s"),
@@ -160,15 +160,15 @@ pub fn mass_restart(trial: &mut Trial) -> StageResult {
     Ok(())
 }
 
-/// No process is left at one moment, so everything must be gone.
+/// Kills all nodes before restarting any, so all data must be gone.
 fn all_at_once(trial: &mut Trial, everyone: &[usize]) -> StageResult {
     trial.nodes.kill(everyone);
     trial.judge.forget_all();
     everyone.iter().try_for_each(|&node| trial.nodes.start_again(node).map_err(Finding::from))
 }
 
-/// Some data may pass from those that are killed later to those that were started before; if it does, it must
-/// be the newest.
+/// Restarts the nodes in quick succession. Keys may be lost, but a key that reaches a restarted node in time must have
+/// its newest value.
 fn all_in_turn(trial: &mut Trial, everyone: &[usize]) -> StageResult {
     let pause = IN_TURN / everyone.len() as u32;
     trial.judge.excuse_loss(0..trial.judge.keys.count);
@@ -180,8 +180,8 @@ fn all_in_turn(trial: &mut Trial, everyone: &[usize]) -> StageResult {
     Ok(())
 }
 
-/// Writes a part of the keys through all nodes that were just started; how long until all was acknowledged.
-/// The others keep their old state, "gone", which the sweep checks.
+/// Writes the load's keys through the restarted nodes, and returns how long that took. The other keys are left alone,
+/// so that the sweep can check that no old value returns.
 fn first_writes(trial: &mut Trial, when: &str, everyone: &[usize]) -> Result<Duration, Finding> {
     let since = Instant::now();
     let mut left: Vec<u64> = (0..trial.busy()).collect();

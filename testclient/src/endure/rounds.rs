@@ -1,14 +1,12 @@
-//! Nodes that die for good, many at once, in two rounds.
+//! The `second-round` scenario: several nodes die permanently and at once, in each of two rounds.
 //!
-//! Five deaths in one instant are more than three copies can bear: a key whose holders are all among the five is lost,
-//! whatever a cluster does. Right before the kill the nodes themselves tell which keys these are (the private 0x27),
-//! and only these may be missing afterwards. If one of them is still there, because another node had kept it, it is
-//! counted and is no fault.
+//! Three replicas cannot survive five simultaneous failures: a key whose holders are all victims is lost. Just before
+//! the kill, the nodes report each key's holders (private command 0x27), and only the keys predicted from that may be
+//! missing afterwards. If such a key survives on another node, it is counted but is not an error.
 //!
-//! The writers pause from before the question until after the kill, and the question waits until nothing is left to
-//! repair: a write in those moments might lie with other members than those that were named. No key is left out of the
-//! judgement for that. As soon as the five are dead the load goes on, before any node has noticed; writes under way at
-//! a kill are the business of other scenarios.
+//! The holders are queried once repair has finished, and writes pause from before the query until after the kill,
+//! because they might land on other members than the reported ones. No key is thus exempt from verification. The load
+//! resumes right after the kill, before any node has noticed it. Other scenarios cover writes in flight at a kill.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -19,17 +17,17 @@ use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::sweep::Swept;
 use crate::session::judge::{Judge, OperationKind};
 
-/// So many die at once in each of the two rounds.
+/// The number of nodes that are killed at once in each round.
 pub const KILLED_PER_ROUND: usize = 5;
 /// The most nodes through which all keys are read after a fault.
 pub const READERS_MAX: usize = 15;
-/// Load before each kill.
+/// How long the load runs before each kill.
 const LOAD_BEFORE: Duration = Duration::from_secs(2);
 /// How long healed nodes may take to agree that each key has its replicas and no other holder.
 const SETTLED_MAX: Duration = Duration::from_secs(15);
-/// Pause before they are asked again.
+/// The pause between queries for the keys' holders.
 const SETTLED_POLL: Duration = Duration::from_millis(500);
-/// The share of keys that the course's graders accept as lost; placement by chance loses less.
+/// The fraction of keys that the course's graders allow to be lost. Random replica placement loses less.
 const LOST_SHARE_MAX: f64 = 0.05;
 
 /// Five of twenty die at once, and five more of the rest 20 s later. What had a holder outside of the
@@ -44,7 +42,7 @@ pub fn second_round(trial: &mut Trial) -> StageResult {
     let order = trial.shuffled(&everyone);
     let (first, rest) = order.split_at(KILLED_PER_ROUND);
     let (second, last) = rest.split_at(KILLED_PER_ROUND);
-    // In the first round no read may help the copying.
+    // In the first round, read repair must not help re-replication.
     trial.judge.allow_reads(false);
     let since = round(trial, "round one", first, rest)?;
     std::thread::sleep(trial.seconds_or(20).saturating_sub(since.elapsed()));
@@ -55,7 +53,7 @@ pub fn second_round(trial: &mut Trial) -> StageResult {
     Ok(())
 }
 
-/// Kills `victims` and judges what the survivors say; when they were killed.
+/// Kills `victims` and verifies all keys through the survivors. Returns the time of the kill.
 pub fn round(
     trial: &mut Trial,
     when: &str,
@@ -73,7 +71,7 @@ pub fn round(
     let forecast = Forecast::new(&trial.judge, &holders, &trial.addresses(victims));
     trial.nodes.kill(victims);
     let (since, killed_at) = (Instant::now(), trial.judge.now());
-    // Right after the kill: what may be gone from now on.
+    // From now on, keys without a surviving replica may be missing.
     trial.judge.excuse_loss(forecast.lost.iter().chain(&forecast.doubtful).copied());
     let traffic = trial.load(survivors)?;
     trial.say(&format!("{when}: killed nodes {victims:?} at once"));
@@ -84,12 +82,12 @@ pub fn round(
     trial.claim(swept.disagreed == 0, || format!("{when}: {} keys differ between nodes", swept.disagreed));
     let outcome = forecast.compare(&trial.judge, killed_at, &swept);
     report(trial, when, &forecast, &outcome, alive.len());
-    // So that the next round has as much to lose.
+    // Rewrite the lost keys, so that the next round has as many to lose.
     trial.settle_all(survivors, OperationKind::Put, outcome.missing)?;
     Ok(since)
 }
 
-/// The holders of each key, by what the nodes say while there are no writes and nothing moves.
+/// Queries the holders of each key until all are settled. No writes may be running.
 fn settled_holders(trial: &mut Trial, alive: &[usize]) -> Result<Vec<Holders>, Finding> {
     let since = Instant::now();
     loop {
@@ -108,27 +106,27 @@ fn settled_holders(trial: &mut Trial, alive: &[usize]) -> Result<Vec<Holders>, F
     }
 }
 
-/// What a kill takes away, by what the nodes said just before.
+/// The predicted loss from a kill, based on the replicas that the nodes reported just before.
 #[derive(Debug)]
 struct Forecast {
-    /// Keys that were there and whose holders are all among the victims.
+    /// Keys that existed and whose replicas are all victims.
     lost: Vec<u64>,
     /// Other keys without a surviving holder: removed, or not surely written.
     doubtful: Vec<u64>,
-    /// How many keys were there.
+    /// The number of keys that certainly existed before the kill.
     there: usize,
 }
 
-/// What became of the keys.
+/// The actual loss, compared with the [`Forecast`].
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
-    /// Foretold, and missing.
+    /// Predicted to be lost, and missing.
     missing: Vec<u64>,
-    /// Foretold, and there all the same.
+    /// Predicted to be lost, but present.
     still_there: Vec<u64>,
-    /// Foretold, and written or removed by the load since.
+    /// Predicted to be lost, but written or removed by the load since.
     changed: Vec<u64>,
-    /// Missing at any time, though it must not.
+    /// Wrongly missing in some pass of the sweep.
     not_predicted: Vec<u64>,
 }
 
@@ -152,7 +150,7 @@ impl Forecast {
     }
 }
 
-/// What is missing beyond the forecast has broken the sweep's claim already.
+/// Reports predicted and actual loss, and checks [`LOST_SHARE_MAX`]. Unpredicted loss has already failed the sweep.
 fn report(trial: &mut Trial, when: &str, forecast: &Forecast, outcome: &Outcome, nodes: usize) {
     let counts = [
         ("predicted lost", &forecast.lost),
@@ -177,7 +175,7 @@ fn report(trial: &mut Trial, when: &str, forecast: &Forecast, outcome: &Outcome,
     trial.claim(share <= LOST_SHARE_MAX, || format!("{when} lost {:.1} % of the keys", 100.0 * share));
 }
 
-/// The chance that three random holders are all among `killed` of `nodes`.
+/// The probability that all three randomly placed replicas of a key are among `killed` of `nodes` nodes.
 fn share_with_all_holders_among(killed: usize, nodes: usize) -> f64 {
     let triples = |count: usize| (count * (count - 1) * (count - 2)) as f64;
     triples(killed) / triples(nodes)

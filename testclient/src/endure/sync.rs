@@ -14,8 +14,8 @@ use crate::session::cluster::{Finding, StageResult};
 
 /// How long the disk is slow. It outlasts `forget-after-ms`.
 const SLOW_SECONDS: u64 = 15;
-/// A twentieth of the delay of one fsync in `slow_disk.c`. It applies to p95, because a few keys share their entry in the
-/// log's offset table with a pending write.
+/// The GET latency limit: a twentieth of the fsync delay in `slow_disk.c`. It applies to p95, because a few keys share
+/// their entry in the log's offset table with a pending write.
 const READ_TIME_MAX: Duration = Duration::from_millis(100);
 const READ_EVERY: Duration = Duration::from_millis(2);
 
@@ -41,7 +41,7 @@ pub fn slow_disk(trial: &mut Trial) -> StageResult {
     let library =
         build(trial.nodes.directory(), "slow_disk", include_str!("slow_disk.c")).map_err(Finding::skip)?;
     let flag = library.with_file_name("disk-is-slow");
-    // Of the last run; there may be none.
+    // Remove the previous run's flag file, if any.
     let _ = fs::remove_file(&flag);
     trial
         .nodes

@@ -1,8 +1,7 @@
-//! One scenario under way: its nodes, its keys, its load, and what has been found so far.
+//! The state of a running scenario: its nodes, keys, loads and results so far.
 //!
-//! A scenario is a sequence of treatments and questions. A claim that does not hold is noted, and the
-//! scenario goes on as long as that makes sense, so that one run shows everything. What ends it early is
-//! a [`Finding`].
+//! A scenario is a sequence of faults and assertions, called claims. A failed claim is recorded and the scenario
+//! continues where that makes sense, so that one run shows all failures. A [`Finding`] ends it early.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -28,26 +27,26 @@ use crate::values::{Random, Sizes};
 use violet_measure::load::Plan;
 use violet_measure::load::course_policy;
 
-/// Within this everything must be right through every node.
+/// The time after a fault within which every node must return correct values.
 pub const CONVERGED_MAX: Duration = Duration::from_secs(60);
-/// The same once the scenario has failed anyway: what is lost does not come back by waiting.
+/// The shorter convergence timeout once the scenario has already failed: waiting does not bring lost data back.
 const CONVERGED_MAX_BROKEN: Duration = Duration::from_secs(10);
 /// How long the cluster may take to heal.
 const HEALED_MAX: Duration = Duration::from_secs(180);
 const HEALED_MAX_BROKEN: Duration = Duration::from_secs(20);
 /// How long the members may take to find each other at the start.
 const START_MAX: Duration = Duration::from_secs(30);
-/// How often processes are looked at meanwhile.
+/// How often the start-up wait checks whether a node has exited.
 const START_LOOK: Duration = Duration::from_secs(1);
 /// Clients of the ordinary load, and how long each rests between requests.
 const LOAD_CLIENTS: usize = 8;
 const LOAD_REST: Duration = Duration::from_millis(5);
-/// Of the keys that the load leaves alone, one in so many is removed at the start.
+/// Of the keys that the load does not write, one in this many is removed at the start.
 const REMOVED_ONE_IN: u64 = 5;
-/// How often keys are written again that were not acknowledged.
+/// The attempts that [`Trial::settle_all`] makes to get each write acknowledged.
 const FILL_ROUNDS_MAX: usize = 5;
 
-/// What a scenario tolerates in a sweep, because its harm is beyond what is promised.
+/// Which wrong reads a sweep tolerates, for faults that exceed the guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tolerance {
     /// Nothing: no answer may be wrong, not even for a while.
@@ -65,7 +64,7 @@ pub struct Figure {
 }
 
 impl Figure {
-    /// The seconds of a figure that says when everything was right.
+    /// The value in seconds, if this figure is a convergence time.
     pub fn converged_after(&self) -> Option<f64> {
         self.name.ends_with("converged after").then_some(self.value)
     }
@@ -75,13 +74,13 @@ impl Figure {
 pub struct Trial {
     /// The node processes.
     pub nodes: Nodes,
-    /// The emulated network that they are in, if they are.
+    /// The nodes' emulated network; `None` on loopback.
     pub network: Option<Network>,
     /// The keys, what was done to them, and what the load saw.
     pub judge: Arc<Judge>,
-    /// Draws of the scenario.
+    /// The scenario's random generator.
     pub random: Random,
-    /// How it was asked for.
+    /// The options of the `endure` command.
     pub options: EndureArguments,
     /// Claims that did not hold.
     pub broken: Vec<String>,
@@ -89,22 +88,22 @@ pub struct Trial {
     pub figures: Vec<Figure>,
     /// What the loads counted.
     pub loads: Vec<TallyRecord>,
-    /// Remarks that decide nothing.
+    /// Notes that do not affect the verdict.
     pub remarks: Vec<String>,
     format: Format,
     servers: Vec<SocketAddr>,
     poller: HealthPoller,
     progress: Progress,
     started: Instant,
-    /// The keys from 0 to here belong to the load, the others rest.
+    /// The ordinary load writes only the keys `0..busy`.
     busy: u64,
 }
 
 impl Trial {
-    /// Keys that were never written, and no node running.
+    /// Prepares a scenario, without starting nodes or writing keys.
     ///
     /// # Errors
-    /// A sentence, when the machine refuses what is needed.
+    /// The health poller's client cannot be created.
     pub fn new(
         nodes: Nodes,
         network: Option<Network>,
@@ -147,14 +146,14 @@ impl Trial {
         self.progress.line(&format!("{seconds:>7.1} s  {text}"));
     }
 
-    /// Notes that a claim does not hold.
+    /// Prints and records a failed assertion. The scenario continues.
     pub fn break_claim(&mut self, text: impl Into<String>) {
         let text = text.into();
         self.say(&format!("BROKEN: {text}"));
         self.broken.push(text);
     }
 
-    /// Notes a claim, and whether it holds.
+    /// Asserts `holds`. If it is false, records the failure that `otherwise` describes.
     pub fn claim(&mut self, holds: bool, otherwise: impl FnOnce() -> String) {
         if !holds {
             self.break_claim(otherwise());
@@ -176,18 +175,18 @@ impl Trial {
     /// Changes the links of the network, which the scenario must have.
     ///
     /// # Errors
-    /// A finding, when there is none, or it has ended.
+    /// The scenario has no emulated network, or its router has exited.
     pub fn change_network(&self, command: &str) -> StageResult {
         let network = self.network.as_ref().context("this scenario has no emulated network")?;
         Ok(network.change(command)?)
     }
 
-    /// The length of the fault: as asked for, or the scenario's own.
+    /// The value of `--seconds`, or else the scenario's default `own`.
     pub fn seconds_or(&self, own: u64) -> Duration {
         Duration::from_secs(self.options.seconds.unwrap_or(own))
     }
 
-    /// How often: as asked for, or the scenario's own.
+    /// The value of `--rounds`, or else the scenario's default `own`.
     pub fn rounds_or(&self, own: usize) -> usize {
         self.options.rounds.unwrap_or(own)
     }
@@ -206,7 +205,7 @@ impl Trial {
         shuffled
     }
 
-    /// Starts these nodes with one list of all of them, and waits until they count each other.
+    /// Starts `nodes` with a common member list, and waits until each reports all of them as members.
     pub fn start_cluster(&mut self, nodes: &[usize]) -> Result<(), Finding> {
         for &node in nodes {
             self.nodes.start(node, nodes)?;
@@ -238,7 +237,7 @@ impl Trial {
         Ok(())
     }
 
-    /// Does the same to many keys until it is acknowledged.
+    /// Applies `operation` to each key, repeating unacknowledged writes for up to [`FILL_ROUNDS_MAX`] rounds.
     pub fn settle_all(
         &mut self,
         via: &[usize],
@@ -258,7 +257,7 @@ impl Trial {
         )))
     }
 
-    /// Tries an operation on each of these keys; those that were not acknowledged.
+    /// Applies `operation` once to each key, and returns the unacknowledged keys.
     pub fn write_once(
         &mut self,
         via: &[usize],
@@ -268,7 +267,7 @@ impl Trial {
         Ok(self.refusals(via, operation, numbers)?.into_iter().map(|(number, _)| number).collect())
     }
 
-    /// The same, with the status of each reply.
+    /// Like [`Self::write_once`], and also returns each key's reply status, or `None` for a timeout.
     pub fn refusals(
         &mut self,
         via: &[usize],
@@ -293,7 +292,7 @@ impl Trial {
         }
     }
 
-    /// The ordinary load through these nodes.
+    /// Starts the ordinary background load through the nodes `via`.
     pub fn load(&mut self, via: &[usize]) -> Result<Traffic, Finding> {
         let kind = Kind {
             clients: LOAD_CLIENTS,
@@ -308,12 +307,12 @@ impl Trial {
         self.load_of(&kind)
     }
 
-    /// A load of another kind.
+    /// Starts a background load with custom parameters.
     pub fn load_of(&mut self, kind: &Kind) -> Result<Traffic, Finding> {
         Traffic::start(self.plan(kind.seed), &self.judge, kind).map_err(Finding::from)
     }
 
-    /// The first keys, which the ordinary load writes.
+    /// The number of keys, from key 0 on, that the ordinary load writes.
     pub fn busy(&self) -> u64 {
         self.busy
     }
@@ -349,20 +348,20 @@ impl Trial {
         self.figure(format!("{when}: reads right"), seen.right as f64, "reads");
     }
 
-    /// Leaves half of the keys that rest alone, also by reads, until [`Self::final_sweep`].
+    /// Keeps half of the keys that the load does not write unread until [`Self::final_sweep`], to rule out read repair.
     pub fn leave_some_unread(&mut self) {
         let count = self.judge.keys.count;
         self.judge.leave_unread(count - (count - self.busy) / 2);
     }
 
-    /// Reads all keys through these nodes, those that were left alone as well.
+    /// Verifies all keys through `via`, including those that were kept unread.
     pub fn final_sweep(&mut self, via: &[usize]) -> Result<Swept, Finding> {
         let count = self.judge.keys.count;
         self.judge.leave_unread(count);
         self.sweep("at the end", via, Instant::now(), Tolerance::None)
     }
 
-    /// Waits until all these nodes count exactly each other.
+    /// Waits until each of `nodes` reports `nodes.len()` members, and returns the time taken. A timeout breaks a claim.
     pub fn await_counts(&mut self, when: &str, nodes: &[usize], limit: Duration) -> Duration {
         match self.poller.await_counts(&self.addresses(nodes), limit) {
             Ok(took) => {
@@ -378,7 +377,7 @@ impl Trial {
         }
     }
 
-    /// Waits until these nodes count each other and have nothing left to repair.
+    /// Waits until `nodes` report the right member count and have nothing left to repair. A timeout breaks a claim.
     pub fn await_healed(&mut self, when: &str, nodes: &[usize]) {
         let counted = self.await_counts(when, nodes, CONVERGED_MAX);
         let limit = if self.broken.is_empty() { HEALED_MAX } else { HEALED_MAX_BROKEN };
@@ -394,7 +393,7 @@ impl Trial {
     /// The keys that a node is a replica of, as it says itself.
     ///
     /// # Errors
-    /// A finding, when nodes do not tell: only Violet knows the question.
+    /// The node does not answer the replica lookup, which only Violet supports.
     pub fn keys_of(&mut self, node: usize) -> Result<BTreeSet<u64>, Finding> {
         let holders = self.holders(&[node])?;
         let numbered = (0..).zip(holders);
@@ -402,10 +401,10 @@ impl Trial {
         Ok(its.map(|(number, _)| number).collect())
     }
 
-    /// The holders of each key. These nodes are asked in turn, so that a node that sees them differently shows.
+    /// The holders of each key. Lookups rotate through `via`, to expose a node with a different view.
     ///
     /// # Errors
-    /// A finding, when nodes do not tell: only Violet knows the question.
+    /// A node does not answer the replica lookup, which only Violet supports.
     pub fn holders(&mut self, via: &[usize]) -> Result<Vec<Holders>, Finding> {
         let (keys, addresses) = (self.judge.keys, self.addresses(via));
         let ask = |(number, &address): (u64, &SocketAddr)| {
@@ -416,14 +415,14 @@ impl Trial {
         (0..keys.count).zip(addresses.iter().cycle()).map(ask).collect()
     }
 
-    /// What these nodes say about themselves.
+    /// The statistics of each of `nodes`; `None` for a node without a valid reply.
     pub fn accounts(&mut self, nodes: &[usize]) -> Vec<Option<Account>> {
         let addresses = self.addresses(nodes);
         self.poller.accounts(&addresses)
     }
 
-    /// Reads everything through these nodes until it is right; what does not become right in time is a broken
-    /// claim, and so is every wrong answer on the way, as far as the scenario does not tolerate it.
+    /// Reads all readable keys through `via` until they are correct. Missing the deadline breaks a claim, and so does a
+    /// transient wrong reply unless `tolerance` allows it.
     pub fn sweep(
         &mut self,
         when: &str,
@@ -437,7 +436,7 @@ impl Trial {
             format: self.format,
             via,
             since,
-            // Even when healing took longer: late and lost are different things.
+            // Allow some time even if healing overran the limit, to tell late convergence from data loss.
             limit: limit.max(since.elapsed() + CONVERGED_MAX_BROKEN),
         };
         let swept = sweep::until_right(&task, &self.judge)?;
@@ -450,8 +449,7 @@ impl Trial {
         Ok(swept)
     }
 
-    /// Writes lost keys anew. They shall not be found again in every later round, and later rounds shall have as much
-    /// to lose.
+    /// Rewrites lost keys, so that later rounds do not report them again and have as many keys to lose.
     fn write_anew(&mut self, lost: &BTreeSet<u64>, via: &[usize]) -> StageResult {
         self.judge.excuse_loss(lost.iter().copied());
         let refused = self.write_once(via, OperationKind::Put, lost.iter().copied())?;
@@ -491,7 +489,7 @@ impl Trial {
         }
     }
 
-    /// Nodes that died without being told are a broken claim.
+    /// Breaks a claim for each node that exited unexpectedly.
     pub fn check_processes(&mut self) {
         for dead in self.nodes.dead_by_themselves() {
             self.break_claim(dead);

@@ -25,11 +25,11 @@ use crate::session::judge::OperationKind;
 use crate::session::judge::traffic::{Kind, Traffic};
 use crate::values::Sizes;
 
-/// The settings of its nodes.
+/// The node settings of this scenario.
 pub const SETTINGS: &[&str] = &["values=disk", "memory-mib=40", "disk-mib=320"];
-/// A third of them is 3.6 times `memory-mib`, and all of them exceed `disk-mib`.
+/// The default key count. A third of the keys take 3.6 times `memory-mib`, and all of them exceed `disk-mib`.
 pub const KEYS: u64 = 90_000;
-/// Every node holds every key while there are only this many.
+/// The cluster size, except during the join and leave. At this size every node holds every key.
 const MEMBERS: usize = 3;
 const SIZES: Sizes = Sizes::Between(2_000, 8_000);
 const MEAN_VALUE_BYTES: u64 = 5_000;
@@ -45,7 +45,7 @@ const POLL: Duration = Duration::from_millis(250);
 const DOWN_SECONDS: u64 = 3;
 /// Keys per step of the fill. The log is full once half of them are refused.
 const FILL_STEP: u64 = 500;
-/// A write that is shed or times out is repeated this often.
+/// The number of attempts for a write that is shed or times out.
 const FILL_TRIES: usize = 10;
 /// One key in this many survives the mass delete.
 const KEPT_ONE_IN: u64 = 10;
@@ -162,7 +162,7 @@ impl Run<'_> {
         fail(format!("{count} keys did not fill disk-mib"))
     }
 
-    /// Writes these keys until each is stored or refused as "out of space".
+    /// Writes these keys until each is stored or refused as "out of space", and returns the number refused.
     fn count_out_of_space(&mut self, numbers: Range<u64>) -> Result<u64, Finding> {
         let (mut left, mut out_of_space): (Vec<_>, _) = (numbers.map(|number| (number, None)).collect(), 0);
         for _ in 0..FILL_TRIES {

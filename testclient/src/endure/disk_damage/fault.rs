@@ -70,7 +70,7 @@ pub struct Fault {
     pub is_under_load: bool,
     harm: Harm,
     aim: Aim,
-    /// It hits a backup segment, if the node has any.
+    /// Whether to damage a backup segment instead of the log, if the node has any.
     prefers_segment: bool,
     file: Fraction,
     part: Fraction,

@@ -47,7 +47,7 @@ pub fn slots(directory: &Path) -> Vec<UsedFile> {
     slots.into_iter().map(|(slot, path)| UsedFile { path, parts: slot.parts }).collect()
 }
 
-/// The backup segments, the last written last.
+/// The backup segments, ordered by modification time.
 pub fn segments(directory: &Path) -> Vec<UsedFile> {
     let mut paths = list(&directory.join("backups"));
     paths.retain(|path| has_extension(path, "segment"));

@@ -27,7 +27,7 @@ pub struct Inspector {
 pub struct SegmentCopies {
     /// Relative to a data directory.
     path: PathBuf,
-    /// What all copies had in common.
+    /// The common prefix of all copies.
     contents: Vec<u8>,
 }
 
@@ -90,7 +90,7 @@ impl Inspector {
 
     /// Verifies a directory, and returns its dump if it has records of its own.
     fn read_log(&self, directory: &Path) -> Result<String> {
-        // There may be none.
+        // The directory may not exist.
         let _ = fs::remove_dir_all(&self.links);
         link_files(directory, &self.links)?;
         let mut command = child::command(&self.program);

@@ -176,7 +176,7 @@ impl Deployment {
         Ok(())
     }
 
-    /// The controls: without them a pass would prove nothing.
+    /// Checks that the restrictions are really in effect. Otherwise a pass would prove nothing.
     fn check_environment(&self) -> StageResult {
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         let pid = self.nodes.pid(0).map_or(0, |pid| pid.as_raw_pid());

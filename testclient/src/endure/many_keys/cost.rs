@@ -24,11 +24,11 @@ const DIGEST_BYTES: u64 = 8 * DIGEST_LEAVES as u64;
 pub struct Cost {
     /// The size of the data set.
     pub keys: u64,
-    /// Until the cluster had settled.
+    /// The time until the cluster had settled.
     pub wall_seconds: f64,
     /// Summed over the nodes.
     pub cpu_seconds: f64,
-    /// Of the largest node.
+    /// The highest peak RSS of any node.
     pub peak_rss_mib: f64,
 }
 

@@ -27,7 +27,8 @@ pub const KEYS: u64 = 10_000_000;
 const SCALE: u64 = 10;
 /// The writes that the killed node misses, unless the baseline has fewer keys.
 const MISSED_WRITES: u64 = 50_000;
-/// The full run may move this many times the bytes for them, which count as at least this much in the baseline.
+/// Catching up on the missed writes may move this many times the baseline's bytes, which count as at least
+/// [`RETURN_BYTES_MIN`].
 const RETURN_GROWTH_MAX: f64 = 3.0;
 const RETURN_BYTES_MIN: u64 = 1 << 20;
 /// The memory that a node needs for one record, index included.

@@ -208,7 +208,8 @@ impl Pass<'_> {
         Err(self.failure(&format!("{command:?} {outcome}: {}", message.trim())))
     }
 
-    /// Waits until the running nodes are settled with all copies of this many keys. Returns since when they are.
+    /// Waits until the running nodes are settled with all copies of `keys` keys. Returns when they settled, and their
+    /// stats.
     fn await_copies(&mut self, keys: u64) -> Result<(Instant, Vec<Account>), Finding> {
         let running = self.trial.nodes.running();
         let expected = keys * self.setup.replicas.min(running.len()) as u64;
