@@ -27,11 +27,11 @@ const DETECTION_PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Verdict {
-    /// As it must be.
+    /// The servers behaved correctly.
     Pass,
     /// A server did what it must not.
     Fail,
-    /// Nothing can be said.
+    /// Inconclusive, for example because of timeouts or a failed precondition.
     Undecided,
     /// Not run.
     Skipped,
@@ -60,7 +60,7 @@ pub struct StageRecord {
     pub verdict: Verdict,
     /// Why it did not pass.
     pub reason: Option<String>,
-    /// Remarks that decide nothing.
+    /// Notes that do not affect the verdict.
     pub notes: Vec<String>,
     /// The requests that may have killed a server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -99,7 +99,7 @@ struct CheckRecord {
     failed: bool,
 }
 
-/// Runs the command; whether every stage that ran passed.
+/// Runs the command. Returns whether every stage that ran passed.
 ///
 /// # Errors
 /// Wrong usage, or servers whose access control refuses this host, in one sentence.
@@ -229,7 +229,7 @@ fn clean_up(cluster: &mut Cluster, format: Format) -> Result<usize> {
     if is_done { Ok(0) } else { cluster.remove_written() }
 }
 
-/// What to say of a run's own keys that were not removed.
+/// The warning that `left` test keys could not be removed; `None` if all were.
 pub fn still_there(left: usize) -> Option<String> {
     (0 < left)
         .then(|| format!("{left} test keys may remain on the servers: their REMOVEs got no valid reply"))
@@ -259,7 +259,7 @@ fn print_list(stages: &[&Stage], grading: &Grading) {
     println!("{}", table.text());
 }
 
-/// How a check goes.
+/// A progress event from [`run_all`].
 pub enum Sign<'a> {
     /// Format and name of a stage that begins.
     Begun(String),
@@ -267,7 +267,7 @@ pub enum Sign<'a> {
     Ended(&'a StageRecord),
 }
 
-/// Runs everything harmless in every format, then what does harm, in the first format only.
+/// Runs the harmless stages in every format, and then those that pause, fill or kill servers in the first format only.
 pub fn run_all(
     runner: &mut Runner,
     cluster: &mut Cluster,
@@ -334,7 +334,7 @@ fn record(
     }
 }
 
-/// A record for a person.
+/// Formats a stage's result for the terminal.
 pub fn lines(record: &StageRecord) -> Vec<String> {
     let StageRecord { stage, format, verdict, seconds, .. } = record;
     let reason = match (verdict, &record.reason) {

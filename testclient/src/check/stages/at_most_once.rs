@@ -1,8 +1,8 @@
-//! At-most-once: a request that comes again gets the first answer and is not executed again.
+//! At-most-once stages: a retry gets the original reply and is not executed again.
 //!
-//! Each [`Case`] is prepared up to the moment before the repetition; then something may happen, such as
-//! two seconds or a thousand PUTs, and then the same bytes come again. They come from the same socket,
-//! from a new one (raw graders), or through another server (2016: each send draws a server).
+//! Each [`Case`] runs up to its retry. After an optional gap, such as two seconds or a thousand PUTs, the same bytes
+//! are sent again: from the same socket, from a new one (raw graders), or to another server (in 2016, each attempt
+//! picks a random server).
 
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
@@ -14,17 +14,16 @@ use crate::session::cluster::{Cluster, Finding, Packet, StageResult, fail, preco
 use crate::values::Sizes;
 use violet_measure::load::course_policy;
 
-/// Rounds with servers drawn anew.
+/// How many times a case is repeated, each time with random servers.
 const ROUNDS: usize = 4;
 /// The pause of `later`: two pauses of a second, as the first grader of 2016 has it.
 const PAUSE: Duration = Duration::from_secs(2);
 /// PUTs between the first and the repeated request of `after_many_puts`.
 const PUTS_BETWEEN: u64 = 1_000;
-/// Repetitions that race with the first sending, and how long their replies may take. Where both are answered, the
-/// stage does not wait so long.
+/// The rounds of `racing`, and how long each waits at most for the second reply.
 const RACES: usize = 20;
 const RACE_PATIENCE: Duration = Duration::from_millis(150);
-/// Reply caches may forget after this time (the course's folklore value), so later proves nothing.
+/// Reply caches may expire entries after this time (the course's customary value), so a later retry proves nothing.
 const WINDOW: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +55,7 @@ const CASES: [Case; 5] = [
     Case::PutPutPut,
 ];
 
-/// A case just before its repetition.
+/// A case whose retry is ready to be sent.
 struct Prepared {
     case: Case,
     way: Way,
@@ -68,17 +67,17 @@ struct Prepared {
     value_after: Option<&'static [u8]>,
 }
 
-/// From the same socket to the same server.
+/// Tests retries from the same socket to the same server.
 pub fn same_socket(cluster: &mut Cluster) -> StageResult {
     at_once(cluster, Way::SameSocket)
 }
 
-/// From a new port to the same server.
+/// Tests retries from a new source port to the same server.
 pub fn new_port(cluster: &mut Cluster) -> StageResult {
     at_once(cluster, Way::NewPort)
 }
 
-/// Through another server.
+/// Tests retries that go to another server.
 pub fn other_server(cluster: &mut Cluster) -> StageResult {
     if cluster.live().len() < 2 {
         return Err(Finding::Skip("needs two servers".to_owned()));
@@ -95,14 +94,14 @@ fn at_once(cluster: &mut Cluster, way: Way) -> StageResult {
     Ok(())
 }
 
-/// All ways, after two seconds.
+/// Tests every [`Way`] of retrying after two seconds.
 pub fn later(cluster: &mut Cluster) -> StageResult {
     let prepared = prepare_all(cluster)?;
     std::thread::sleep(PAUSE);
     prepared.into_iter().try_for_each(|prepared| prepared.finish(cluster, "two seconds later"))
 }
 
-/// All ways, after many PUTs of other keys: a small cache forgets too early.
+/// Tests every [`Way`] of retrying after many PUTs of other keys, which would overflow a small reply cache.
 pub fn after_many_puts(cluster: &mut Cluster) -> StageResult {
     let prepared = prepare_all(cluster)?;
     let started = Instant::now();
@@ -130,7 +129,7 @@ fn prepare_all(cluster: &mut Cluster) -> Result<Vec<Prepared>, Finding> {
     precondition("remove", pairs.map(|(case, way)| prepare(cluster, case, way)).collect())
 }
 
-/// Everything up to the repetition.
+/// Sends all requests of a case that precede its retry.
 fn prepare(cluster: &mut Cluster, case: Case, way: Way) -> Result<Prepared, Finding> {
     let key = cluster.fresh_key();
     let server = cluster.any();
@@ -162,7 +161,7 @@ fn prepare(cluster: &mut Cluster, case: Case, way: Way) -> Result<Prepared, Find
 }
 
 impl Prepared {
-    /// The repetition, and what must be there after it.
+    /// Sends the retry, and checks its status and that the key's value survives.
     fn finish(self, cluster: &mut Cluster, when: &str) -> StageResult {
         // Otherwise a lost write would be blamed on the retry.
         if let Some(value) = self.value_after {
@@ -229,7 +228,7 @@ pub fn id_reuse(cluster: &mut Cluster) -> StageResult {
         let reply = cluster.deliver(&socket, via, &one)?;
         precondition("basics-random", cluster.insist(&one.what, via, &reply, Status::Success))?;
         if sent_again_after <= begun.elapsed() {
-            // A second answer to it may be on its way, and would pass for one to the other request.
+            // The first PUT was retried, so a duplicate reply could be mistaken for the reply to the second PUT.
             continue;
         }
         tried += 1;

@@ -6,7 +6,7 @@ use crate::raw_datagram::replace_id;
 use crate::session::cluster::{Cluster, Finding, StageResult};
 use crate::session::watch::has_high_checksum;
 
-/// Rounds through random servers, so that front end and owner are often different servers.
+/// The rounds of `through_random`: enough for front end and coordinator to differ often.
 const RANDOM_ROUNDS: usize = 8;
 
 /// Every server answers. In protobuf, it is asked with a checksum below 2^31 and with one above. The checksums of two
@@ -45,7 +45,7 @@ pub fn through_first(cluster: &mut Cluster) -> StageResult {
     SIZES.iter().try_for_each(|&bytes| put_get_remove_get(cluster, bytes, |_| 0))
 }
 
-/// The same through servers drawn anew for each request.
+/// PUT GET REMOVE GET with a random server for each request.
 pub fn through_random(cluster: &mut Cluster) -> StageResult {
     for _ in 0..RANDOM_ROUNDS {
         SIZES.iter().try_for_each(|&bytes| put_get_remove_get(cluster, bytes, Cluster::any))?;
@@ -71,7 +71,7 @@ fn put_get_remove_get(
     cluster.get_nothing(via, key).map_err(|finding| finding.during("after REMOVE"))
 }
 
-/// Any version comes back, also smaller than the one before, and the latest PUT wins.
+/// GET returns any version number as written, and the latest PUT wins even with a lower version.
 pub fn versions(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let mut versions = vec![0, 1, 2, i32::MAX, 5, -1, i32::MIN, 0];

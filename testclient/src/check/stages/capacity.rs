@@ -19,13 +19,13 @@ use violet_measure::load::{Call, End};
 
 const VALUE_BYTES: usize = 10_000;
 const CLIENTS: usize = 64;
-/// The cluster counts as full when half of so many answers in a row were "out of space".
+/// The cluster counts as full once half of the last this many PUTs got "out of space".
 const FULL_WINDOW: usize = 400;
-/// The first grader of 2016 fails a server that takes 100,000 values without a word.
+/// The first grader of 2016 fails a server that accepts 100,000 values without reporting "out of space".
 const GRADER_BYTES_MAX: u64 = 100_000 * VALUE_BYTES as u64;
-/// Filling ends after so many requests without an answer, as the first grader of 2016 ends after 10.
+/// The fill stops after this many timeouts. The first grader of 2016 stops after 10.
 const TIMEOUTS_MAX: u64 = 50;
-/// Keys that are read back, and that are overwritten.
+/// How many keys of the full cluster are sampled for reading, and how many of those are overwritten.
 const SAMPLE: u64 = 1_000;
 const OVERWRITES: usize = 50;
 /// Small values that are to be replaced by large ones when the cluster is full.
@@ -78,7 +78,7 @@ fn mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }
 
-/// The whole story.
+/// Fills the cluster, checks reads, overwrites and removals while it is full, and checks that WIPEOUT frees space.
 pub fn capacity(cluster: &mut Cluster) -> StageResult {
     precondition("wipeout", wipe_all(cluster))?;
     let count = (cluster.options.capacity_mib << 20) / VALUE_BYTES as u64;
@@ -163,7 +163,7 @@ fn check_full(cluster: &mut Cluster, large: &Judge, filling: &Filling, small: &J
     if filling.is_full() { space_of_removed(cluster, large, filling) } else { Ok(()) }
 }
 
-/// A value is replaced, or stays.
+/// Checks that an overwrite either succeeds, or is refused and leaves the old value intact.
 fn overwrite(cluster: &mut Cluster, key: Key, old: &[u8], new: &[u8]) -> StageResult {
     let via = cluster.any();
     let reply = cluster.ask(via, Operation::Put { key, value: Value { bytes: new, version: SECOND } })?;
@@ -185,12 +185,12 @@ fn space_of_removed(cluster: &mut Cluster, large: &Judge, filling: &Filling) -> 
     let count = (removed.len() as u64).div_ceil(2);
     let live = cluster.live();
     let via = Via { servers: &cluster.servers, format: cluster.format, nodes: &live };
-    // What is not removed makes no room, which shows next.
+    // Failed REMOVEs need no check here: they free no space, which the next step detects.
     writes::write_once(&via, large, &mut cluster.random, OperationKind::Remove, removed)?;
     usable(cluster, count, "a tenth of the keys was removed", 0.5)
 }
 
-/// After a wipe-out everything fits that would fit an empty cluster.
+/// Checks that the cluster accepts 100 new values after a WIPEOUT.
 fn usable_after_wipeout(cluster: &mut Cluster) -> StageResult {
     usable(cluster, 100, "WIPEOUT", 1.0)
 }

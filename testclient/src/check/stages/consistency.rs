@@ -1,4 +1,4 @@
-//! Many clients at once: reads through other servers right after writes, and a fight over the same keys.
+//! Concurrent stages: reads through other servers right after writes, and writes that race with REMOVE and WIPEOUT.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use violet_measure::load::{self, Ask, Call, End, Plan, Signals, Unmatched, Verdi
 
 /// Clients of `read_your_writes`.
 const READERS: usize = 16;
-/// The number of keys is twice that of pairs of servers, within these bounds.
+/// Bounds on the key count of `read_your_writes`, which is otherwise twice the square of the server count.
 const PAIRED_KEYS_MIN: usize = 200;
 const PAIRED_KEYS_MAX: usize = 1_000;
 /// `crash_test`: clients that write and read, clients that remove and wipe, keys of each writer, and for how long.
@@ -24,7 +24,7 @@ const WRITERS: usize = 12;
 const DESTROYERS: usize = 4;
 const KEYS_PER_WRITER: u64 = 10;
 const FIGHT: Duration = Duration::from_secs(3);
-/// One in so many destructive requests is a WIPEOUT.
+/// One in this many destructive requests is a WIPEOUT.
 const WIPEOUT_ONE_IN: usize = 50;
 
 fn plan(cluster: &mut Cluster, clients: usize, window: Option<Duration>) -> Plan {
@@ -115,7 +115,7 @@ struct WriteThenReadEverywhere<'a> {
 }
 
 impl WriteThenReadEverywhere<'_> {
-    /// The write enters at each server in turn, and the first read at each other one in turn.
+    /// The server for a step. Across keys, the write rotates through the servers, and so does the offset of the first read.
     fn server(&self, walk: Walk) -> usize {
         let count = self.live.len() as u64;
         let writer = walk.number % count;

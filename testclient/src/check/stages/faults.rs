@@ -1,4 +1,4 @@
-//! Servers that die or stand still while clients write: what was acknowledged must survive.
+//! The stages `crash` and `suspend`: acknowledged writes must survive when servers are killed or paused under load.
 //!
 //! Each client writes keys of its own and reads any. They ask only servers that are to survive, as a client with a list
 //! of live servers would. The first server of the list is never touched.
@@ -20,7 +20,7 @@ use violet_measure::load::course_policy;
 
 const CLIENTS: usize = 8;
 const KEYS: u64 = 480;
-/// Load before the fault, and at least so much after it.
+/// How long the load runs before the fault, and at least how long after a crash.
 const LOAD_BEFORE: Duration = Duration::from_secs(1);
 const LOAD_AFTER: Duration = Duration::from_secs(3);
 /// How long the members may take to agree which of them are alive.
@@ -29,7 +29,7 @@ const AGREEMENT_POLL: Duration = Duration::from_millis(200);
 /// How long reads through resumed servers go on, from the moment they resume.
 const READS_AFTER_RESUME: Duration = Duration::from_secs(3);
 
-/// Keys that were written through these servers.
+/// Stores fresh keys through `via`, and returns their judge.
 fn written_keys(cluster: &mut Cluster, via: &[usize]) -> Result<Arc<Judge>, Finding> {
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(1_000));
     storage::prepare(cluster, &judge, via)?;
@@ -82,7 +82,7 @@ fn under_load<T>(
     Ok(outcome)
 }
 
-/// Draws the servers that get into trouble; never the first.
+/// Picks random live servers to fail, but never the first.
 fn victims(cluster: &mut Cluster) -> Result<Vec<usize>, Finding> {
     let mut candidates: Vec<usize> = cluster.live().into_iter().filter(|&server| server != 0).collect();
     let count = cluster.options.fault_nodes.unwrap_or(if cluster.servers.len() < 5 { 1 } else { 2 });
@@ -102,7 +102,8 @@ fn names(cluster: &Cluster, servers: &[usize]) -> String {
     servers.iter().map(|&server| cluster.servers[server].to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// Waits until these servers all count `expected` members; how long that took.
+/// Waits until all servers in `on` report `expected` members. Returns the time since `since`, or zero if they lack the
+/// command.
 fn agreement(
     cluster: &mut Cluster,
     on: &[usize],
@@ -138,7 +139,7 @@ pub fn crash(cluster: &mut Cluster) -> StageResult {
     if mode == KillMode::Kill9 && !cluster.is_on_loopback() {
         return Err(Finding::Skip("kill9 works only on loopback".to_owned()));
     }
-    // Servers of some years do not report them.
+    // Servers of some course years do not support GETPID.
     let pids = identity::pids(cluster).unwrap_or_default();
     let given = given_servers(cluster, pids);
     let survivors: Vec<usize> =
@@ -173,7 +174,7 @@ fn given_servers(cluster: &Cluster, pids: BTreeMap<usize, i32>) -> GivenServers 
     GivenServers::new(cluster.servers.clone(), cluster.format, pids)
 }
 
-/// Nothing is said of a server that cannot be reached from here.
+/// Skips the stage if the fault cannot be injected from here, and fails it if the server did not comply.
 fn finding(obstacle: Obstacle) -> Finding {
     match obstacle {
         Obstacle::OutOfReach(text) => Finding::Skip(text),
@@ -198,7 +199,7 @@ pub fn suspend(cluster: &mut Cluster) -> StageResult {
         thread::sleep(LOAD_BEFORE);
         let since = Instant::now();
         given.stop(&victims).map_err(finding)?;
-        // The stopped ones cannot be asked; they are taken for dead until they resume.
+        // Paused servers cannot reply, so treat them as killed until they resume.
         cluster.killed.extend(&victims);
         let agreed = match pause < AGREEMENT {
             true => Ok(None),
@@ -224,7 +225,7 @@ fn after_resume(cluster: &mut Cluster, judge: &Judge, victims: &[usize], everyon
     while resumed.elapsed() < READS_AFTER_RESUME {
         let seen = keys::read_all(cluster, judge, victims)?;
         silent += seen.without_value();
-        // Silence and errors are right while a server catches up; an old or missing value never is.
+        // Timeouts and errors are acceptable while a server catches up, but a stale or missing value never is.
         if seen.fault_text().is_some() {
             seen.insist("through a server that has just resumed")?;
         }

@@ -27,7 +27,7 @@ impl Grading {
         plans
     }
 
-    /// The years of those plans, for a table.
+    /// The years whose plans check a stage in any of `formats`, or "not graded".
     pub fn years(&self, stage: &str, formats: &[Format]) -> String {
         let years: Vec<&str> =
             self.plans(stage, formats).iter().map(|plan| plan.trim_start_matches(Self::PREFIX)).collect();

@@ -1,4 +1,4 @@
-//! What servers say about themselves, and the form in which they say anything.
+//! Stages for reply format, packet loss, and the commands that report PID, members and statistics.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,22 +15,22 @@ use crate::session::cluster::{Cluster, Finding, StageResult, fail};
 use crate::session::watch::{self, BadReply};
 use violet_measure::load::{Ask, Call};
 
-/// How long to wait for a reply, and after it for one too many.
+/// How long to wait for a reply, and then for a duplicate.
 const PATIENCE: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_millis(100);
-/// Unanswered first attempts before a form is undecided.
+/// The `reply-form` stage is undecided after this many unanswered attempts of one operation.
 const ATTEMPTS_MAX: usize = 5;
-/// Single datagrams that are counted for `loss`.
+/// The requests that the `loss` stage sends, without retries.
 const LOSS_PROBES: usize = 500;
 const LOSS_CLIENTS: usize = 8;
-/// So many lost ones are enough to judge by.
+/// The `loss` stage stops early after this many lost requests.
 const LOSS_PLENTY: usize = 32;
 /// Share of lost requests that is still called healthy, on loopback and elsewhere.
 const LOSS_SHARE_MAX_LOOPBACK: f64 = 0.02;
 const LOSS_SHARE_MAX: f64 = 0.1;
 
-/// Exactly one reply to one datagram, with its id; in protobuf with all that proto2 readers insist on,
-/// in raw with nothing behind the code but a value.
+/// Checks that each datagram gets exactly one reply with its ID. A protobuf reply must have every field that proto2
+/// readers require, and a raw reply nothing after the code except a value.
 pub fn reply_form(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let value = Value { bytes: b"form", version: 0 };
@@ -77,7 +77,7 @@ fn one_form(
         if !replies.is_empty() {
             break;
         }
-        // A new id, so that a late reply to the lost attempt is not taken for one too many.
+        // Use a new ID, so that a late reply to the lost attempt is not taken for a duplicate.
         packet = cluster.packet(operation);
     }
     let what = format!("{} via {}", packet.what, cluster.servers[server]);
@@ -107,7 +107,7 @@ fn one_form(
     Err(Finding::BadReply(what, Box::new(bad_reply)))
 }
 
-/// Asks many times without retries and counts what stays unanswered; ends early when that is plenty.
+/// Sends health checks without retries, and fails if too large a fraction goes unanswered.
 pub fn loss(cluster: &mut Cluster) -> StageResult {
     let live = cluster.live();
     let (asked, unanswered) = (Cell::new(0), Cell::new(0));
@@ -132,7 +132,7 @@ pub fn loss(cluster: &mut Cluster) -> StageResult {
     if share_max * (asked as f64) < lost as f64 {
         let counts = tally.counts();
         let surplus = counts.foreign + counts.duplicates + counts.late + tally.surplus;
-        // So many surplus replies explain the lost ones: these came, but under another request's id.
+        // Many surplus replies suggest that the missing ones did arrive, but with another request's ID.
         return fail(if lost as u64 <= 2 * surplus {
             format!(
                 "{lost} of {asked} requests got no reply, but {surplus} replies carried another request's id"
@@ -180,7 +180,7 @@ pub fn pids(cluster: &mut Cluster) -> Result<BTreeMap<usize, i32>, Finding> {
     Ok(pids)
 }
 
-/// Each server names a process of its own, which on loopback owns its port.
+/// Checks that each server reports a distinct PID. On loopback the process must exist, and should own the port.
 pub fn pid(cluster: &mut Cluster) -> StageResult {
     let pids = pids(cluster)?;
     let mut owners: BTreeMap<i32, usize> = BTreeMap::new();
@@ -246,7 +246,7 @@ fn optional_text(cluster: &mut Cluster, operation: Operation<'_>) -> Result<Vec<
     Ok(texts)
 }
 
-/// A list with as many lines as there are live servers, on every server.
+/// Checks that every server's member list has at least one line per live server.
 pub fn membership_list(cluster: &mut Cluster) -> StageResult {
     let live = cluster.live().len();
     let texts = optional_text(cluster, Operation::GetMembershipList)?;
@@ -257,7 +257,7 @@ pub fn membership_list(cluster: &mut Cluster) -> StageResult {
     Ok(())
 }
 
-/// A JSON text from every server.
+/// Checks that every server's statistics are valid JSON.
 pub fn stats(cluster: &mut Cluster) -> StageResult {
     for text in optional_text(cluster, Operation::GetStats)? {
         if let Err(error) = serde_json::from_str::<serde_json::Value>(&text) {

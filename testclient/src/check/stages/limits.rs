@@ -58,7 +58,7 @@ pub fn keys(cluster: &mut Cluster) -> StageResult {
             cluster.expect_packet(via, packet, Status::InvalidKey)?;
         }
     }
-    // No grader sends an empty key; whatever the answer, it must be one.
+    // No grader sends an empty key, so any status is accepted, but there must be a reply.
     let packet = keyed(cluster, PUT, &[], "PUT with an empty key");
     let via = cluster.any();
     let reply = cluster.ask_packet(via, packet)?;
@@ -111,7 +111,7 @@ fn too_long(cluster: &mut Cluster, lengths: &[usize]) -> StageResult {
     Ok(())
 }
 
-/// 15,000 bytes were legal in 2015 and are not in 2016: a server may do either, but it must mean it.
+/// Values of 15,000 bytes were legal in 2015 but not in 2016. A server may store or refuse one, but a GET must agree.
 fn length_of_2015(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let bytes = cluster.random.bytes(15_000);

@@ -1,4 +1,4 @@
-//! Datagrams that no honest client sends, each followed by a sign of life from the same server.
+//! Sends malformed datagrams, and checks that the servers stay alive.
 //!
 //! Raw and protobuf share a port on many servers, so bytes meant as garbage can be a raw command. The
 //! byte at the command's place (the 17th) is therefore never one that destroys something.
@@ -13,7 +13,7 @@ use crate::raw_datagram::{self, Field};
 use crate::session::cluster::{Cluster, Finding, StageResult, fail};
 use crate::session::watch::{Awaited, BadReply};
 
-/// How long to wait for a reply that is not due.
+/// How long to wait for a reply that is not expected.
 const SILENCE: Duration = Duration::from_millis(200);
 /// Lengths around the borders of headers, packets, buffers and fields.
 const LENGTHS: [usize; 33] = [
@@ -22,12 +22,12 @@ const LENGTHS: [usize; 33] = [
 ];
 /// Mutated datagrams that are sent in one go.
 const MUTATIONS: usize = 400;
-/// Where the raw command stands.
+/// The offset of the command byte in a raw request.
 const COMMAND_AT: usize = 16;
 /// A command that no server knows.
 const HARMLESS: u8 = 0x63;
 
-/// Everything malformed, on the first and on a random server.
+/// Sends each kind of malformed datagram for the current format.
 pub fn malformed(cluster: &mut Cluster) -> StageResult {
     lengths(cluster)?;
     random_bytes(cluster)?;
@@ -38,7 +38,7 @@ pub fn malformed(cluster: &mut Cluster) -> StageResult {
     mutations(cluster)
 }
 
-/// Sends something once, ignores what comes back, and asks for a sign of life.
+/// Sends one datagram, ignores any reply, and checks that the server is still alive.
 fn send_and_probe(cluster: &mut Cluster, server: usize, bytes: &[u8], what: &str) -> StageResult {
     let socket = cluster.socket()?;
     cluster.send(&socket, server, bytes, what);
@@ -81,7 +81,7 @@ fn random_bytes(cluster: &mut Cluster) -> StageResult {
     Ok(())
 }
 
-/// Bit flips and cuts in good requests.
+/// Sends valid requests with flipped bits or truncated.
 fn mutations(cluster: &mut Cluster) -> StageResult {
     let socket = cluster.socket()?;
     let key = cluster.fresh_key();
@@ -151,7 +151,8 @@ fn without_key(cluster: &mut Cluster, operation: Operation<'_>, status: Status) 
     Ok(())
 }
 
-/// 2016: silence or a code from 7 on is right, 1 to 6 earned half of the marks, success is wrong.
+/// Checks that a malformed raw PUT is refused. In 2016, silence or a code from 7 up earned full marks, codes 1 to 6
+/// half, and success none.
 fn refused(cluster: &mut Cluster, bytes: &[u8], what: &str) -> StageResult {
     let via = cluster.any();
     for (from, reply) in cluster.listen(via, bytes, what, SILENCE, Duration::ZERO)? {
@@ -235,7 +236,7 @@ fn truncated(cluster: &mut Cluster) -> StageResult {
     cluster.get_nothing(via, key)
 }
 
-/// Several student clients send fields of their own.
+/// Checks that unknown protobuf fields are ignored, because several student clients add their own.
 fn unknown_fields(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let fields = [
@@ -256,7 +257,7 @@ fn unknown_fields(cluster: &mut Cluster) -> StageResult {
     cluster.get(via, key, b"kept", 12)
 }
 
-/// Fields of the request and of the envelope in another order than theirs.
+/// Checks that the fields of the request and the envelope are accepted in reverse order.
 fn field_order(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let fields = [
@@ -281,8 +282,8 @@ fn field_order(cluster: &mut Cluster) -> StageResult {
     cluster.get(via, key, b"order", 9)
 }
 
-/// Whole envelopes with right checksums around payloads that are no request. Any answer will do, also
-/// none: libraries differ in what they call a message.
+/// Sends valid envelopes with malformed payloads. Any reply or none is accepted, because protobuf libraries differ in
+/// what they parse.
 fn broken_payload(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let good =

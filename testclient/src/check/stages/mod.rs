@@ -29,10 +29,10 @@ const BASICS: [&str; 5] = ["basics-first", "basics-random", "versions", "overwri
 /// The stages for the three ways in which a retry can arrive.
 const RETRY_WAYS: &[&str] = &["at-most-once", "at-most-once-port", "at-most-once-server"];
 
-/// What a stage asks of the cluster and of the person who runs it.
+/// The command-line flag that a stage requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// Nothing: it leaves the cluster whole.
+    /// No flag: the stage neither pauses, fills nor kills servers.
     Nothing,
     /// `--suspend`.
     Suspend,
@@ -51,7 +51,7 @@ pub struct Stage {
     pub only: Option<Format>,
     /// The switch that it needs.
     pub needs: Needs,
-    /// Whether it makes servers forget everything.
+    /// Whether the stage is skipped unless the servers may be wiped.
     pub wipes: bool,
     /// Whether it relies on the stages in [`BASICS`].
     needs_basics: bool,
@@ -60,7 +60,7 @@ pub struct Stage {
     /// Earlier stages whose subjects it tests again, so that a plan that runs it also grades those. It relies on
     /// them too.
     pub covers: &'static [&'static str],
-    /// Does it.
+    /// The function that runs the stage.
     pub run: fn(&mut Cluster) -> StageResult,
 }
 

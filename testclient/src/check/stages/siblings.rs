@@ -1,5 +1,5 @@
-//! Siblings: values that were written with the same context stay beside each other, on every server, until a client
-//! that has seen them all writes. Private commands (0x25, 0x26), so other servers are not judged.
+//! Sibling stages: every server keeps values written with the same context, until a client that has seen them all
+//! writes. The commands are private (0x25, 0x26), so the stages are skipped for other implementations.
 
 use violet_client::wire::{Context, Siblings};
 use violet_client::{Key, Operation, Status, Value};
@@ -14,7 +14,7 @@ const LARGE_VALUES: usize = 5;
 /// What a server says about a key: its values, newest first, and their context.
 type Said = (Vec<Vec<u8>>, Vec<u8>);
 
-/// The whole life of a key with siblings.
+/// Creates siblings of one key, resolves them step by step, and then overwrites and removes the key.
 pub fn siblings(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     put(cluster, key, NOTHING_SEEN, b"first")?;
@@ -22,14 +22,14 @@ pub fn siblings(cluster: &mut Cluster) -> StageResult {
     put(cluster, key, &seen, b"left")?;
     let after_right = put(cluster, key, &seen, b"right")?;
     if after_right == NOTHING_SEEN {
-        // A server may have forgotten it when the request comes again.
+        // The reply to a retry may lack the context.
         return Err(Finding::Undecided("a retried PutWithContext was answered without a context".to_owned()));
     }
     let both = all_say(cluster, key, &[b"right", b"left"])?;
     put(cluster, key, &after_right, b"right again")?;
     all_say(cluster, key, &[b"right again", b"left"])?;
     put(cluster, key, &both, b"both")?;
-    // It has replaced what it had seen, and only that.
+    // The write replaces exactly the values that its context covers.
     let seen = all_say(cluster, key, &[b"both", b"right again"])?;
     put(cluster, key, &seen, b"one")?;
     all_say(cluster, key, &[b"one"])?;
@@ -42,7 +42,7 @@ pub fn siblings(cluster: &mut Cluster) -> StageResult {
     Ok(())
 }
 
-/// Long values, as many as one datagram carries.
+/// Checks siblings whose reply takes about 45,000 bytes.
 pub fn large(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let mut values = Vec::new();
@@ -73,8 +73,7 @@ fn put(cluster: &mut Cluster, key: Key, seen: &[u8], bytes: &[u8]) -> Result<Vec
     Ok(context)
 }
 
-/// Insists that every server has these values, and returns their context; and that one of them, the newest,
-/// is what GET returns.
+/// Checks that every server has exactly the `expected` siblings and that GET returns the newest. Returns their context.
 fn all_say(cluster: &mut Cluster, key: Key, expected: &[&[u8]]) -> Result<Vec<u8>, Finding> {
     let mut seen = Vec::new();
     for via in cluster.live() {

@@ -12,7 +12,7 @@ use crate::values::Sizes;
 use violet_measure::load::{Ask, Call};
 
 const KEYS: u64 = 300;
-/// When to look again for keys that some repair brought back.
+/// The times after a WIPEOUT at which to check that repair has not resurrected keys.
 const LOOKS_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 
 /// Wipes all live servers in parallel; each must answer "success".
@@ -38,8 +38,8 @@ pub fn wipe_all(cluster: &mut Cluster) -> StageResult {
     fail(text)
 }
 
-/// Keys, a wipe-out of all servers in parallel, and no key at once, a second and three seconds later.
-/// Then the same keys are written again, as the graders do.
+/// Stores keys, wipes all servers in parallel, and checks that the keys are gone after 0, 1 and 3 s. Then rewrites the
+/// same keys, as the graders do.
 pub fn wipeout(cluster: &mut Cluster) -> StageResult {
     let judge = keys::fresh(cluster, KEYS, Sizes::UpTo(200));
     let live = cluster.live();
@@ -57,7 +57,7 @@ pub fn wipeout(cluster: &mut Cluster) -> StageResult {
     keys::read_all(cluster, &judge, &live)?.insist("keys rewritten after WIPEOUT")
 }
 
-/// A wipe-out, fresh data, and the same wipe-out again, as a late retry would bring it.
+/// Checks that a late retry of a WIPEOUT does not delete data written since the original.
 pub fn retry(cluster: &mut Cluster) -> StageResult {
     let mut sent = Vec::new();
     for server in cluster.live() {
