@@ -1,5 +1,5 @@
-//! Power over servers that somebody else has started: by signals, where they run on this machine and report their
-//! process, and by the course's SHUTDOWN command everywhere.
+//! Kills and pauses external servers: with signals if they are local and report their PID, and with the course's
+//! SHUTDOWN command anywhere.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,12 +13,12 @@ use violet_measure::access;
 use crate::machine::{self, Signal, Stopped, await_end};
 use crate::session::alive;
 
-/// How long a server may take to end.
+/// How long a server may take to exit.
 const DEATH_MAX: Duration = Duration::from_secs(5);
 /// The attempts of SHUTDOWN. Servers need not answer it, so silence does not show that it arrived.
 const SHUTDOWN_WAITS: [Duration; 6] = [Duration::from_millis(50); 6];
 
-/// The servers, those that stand still, and the processes that signals are for.
+/// External servers, with their known PIDs and the set that is currently paused.
 #[derive(Debug)]
 pub struct GivenServers {
     servers: Vec<SocketAddr>,
@@ -30,7 +30,7 @@ pub struct GivenServers {
 /// Why something could not be done to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// There is no way to do it from here.
+    /// The test client cannot inject the fault, for example for lack of a PID or of permission.
     OutOfReach(String),
     /// The server did not do what it was told.
     Defied(String),
@@ -53,9 +53,9 @@ impl From<anyhow::Error> for Obstacle {
 }
 
 impl GivenServers {
-    /// Over these servers, of which some have reported their processes.
+    /// Takes the servers' addresses, and the PIDs that they reported by server index.
     pub fn new(servers: Vec<SocketAddr>, format: Format, mut pids: BTreeMap<usize, i32>) -> Self {
-        // Elsewhere a number means another process.
+        // A remote server's PID would name an unrelated local process.
         pids.retain(|&server, _| servers[server].ip().is_loopback());
         Self { servers, format, pids, stopped: None }
     }
@@ -71,10 +71,10 @@ impl GivenServers {
         pid.ok_or_else(|| Obstacle::OutOfReach(format!("{place} does not report its process id")))
     }
 
-    /// SIGKILL to all of these, and waits for their ends.
+    /// Sends SIGKILL to the victims and waits for them to exit.
     ///
     /// # Errors
-    /// One cannot be killed, or goes on.
+    /// A victim cannot be killed or keeps running.
     pub fn kill(&self, victims: &[usize]) -> Result<(), Obstacle> {
         for &victim in victims {
             let (pid, place) = self.process(victim)?;
@@ -83,10 +83,10 @@ impl GivenServers {
         self.await_ends(victims, "SIGKILL")
     }
 
-    /// The SHUTDOWN command to all of these, and waits for their ends.
+    /// Sends SHUTDOWN to the victims and waits for them to exit.
     ///
     /// # Errors
-    /// One refuses, or goes on.
+    /// A victim refuses or keeps running.
     pub fn shut_down(&self, victims: &[usize]) -> Result<(), Obstacle> {
         let theirs: Vec<SocketAddr> = victims.iter().map(|&victim| self.servers[victim]).collect();
         shut_down(&theirs, self.format)?;
@@ -108,10 +108,10 @@ impl GivenServers {
         Ok(())
     }
 
-    /// SIGSTOP to all of these, or to none.
+    /// Pauses all victims with SIGSTOP, or none on an error.
     ///
     /// # Errors
-    /// One cannot be stopped.
+    /// A victim cannot be paused.
     pub fn stop(&mut self, victims: &[usize]) -> Result<(), Obstacle> {
         let processes = victims.iter().map(|&victim| self.process(victim)).collect::<Result<_, _>>()?;
         self.stopped = Some(Stopped::stop(processes)?);
@@ -121,7 +121,7 @@ impl GivenServers {
     /// SIGCONT to all that were stopped.
     ///
     /// # Errors
-    /// A sentence, when one is gone.
+    /// A paused process no longer exists.
     pub fn resume(&mut self) -> Result<()> {
         self.stopped.take().map_or(Ok(()), Stopped::resume)
     }
@@ -130,7 +130,7 @@ impl GivenServers {
 /// Sends SHUTDOWN to servers, which need not answer, but must not refuse.
 ///
 /// # Errors
-/// One refuses.
+/// A server refuses, or no client can be created.
 pub fn shut_down(servers: &[SocketAddr], format: Format) -> Result<(), Obstacle> {
     let client = Client::new(servers.to_vec()).map_err(|error| Obstacle::OutOfReach(error.to_string()))?;
     let policy = RetryPolicy {

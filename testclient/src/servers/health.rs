@@ -1,7 +1,7 @@
-//! What nodes say about themselves: member counts, and whether they have anything left to repair.
+//! Polls nodes for their member counts and repair status.
 //!
-//! Only the public protocol is used: GETMEMBERSHIPCOUNT and the private 0x23, whose text is JSON. A
-//! figure that a node does not report counts as nothing to do, so an older node never blocks a wait.
+//! Only the client protocol is used: GETMEMBERSHIPCOUNT, and the private commands for statistics (0x23, JSON) and
+//! replica lookup (0x27). A counter that a node does not report is taken as 0, so an older node never blocks a wait.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,26 +10,26 @@ use anyhow::{Result, bail};
 use serde_json::Value;
 use violet_client::{Client, Format, Key, Operation, Reply, Status};
 
-/// How often the nodes are looked at.
+/// The minimum polling intervals for member counts and for repair status.
 const COUNT_POLL: Duration = Duration::from_millis(100);
 const HEALED_POLL: Duration = Duration::from_millis(500);
-/// In how many looks in a row everything must be well: right after a fault no node knows of it yet.
+/// The consecutive polls that must show no pending repair, because right after a fault no node has noticed it yet.
 const HEALED_LOOKS: u32 = 3;
-/// The shortest interval for each node, so that polling does not starve a large cluster on one machine.
+/// The polling interval is at least this times the node count, so that polling does not starve a large local cluster.
 const POLL_PER_NODE: Duration = Duration::from_millis(10);
 
-/// One node's own account.
+/// The statistics that one node reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Account {
-    /// It does not serve reads yet.
+    /// Whether the node is still syncing and does not serve reads yet.
     pub catching_up: bool,
-    /// Writes that it keeps for others.
+    /// Hints that it stores for other members.
     pub hints: u64,
-    /// Partitions that are not yet known to be whole.
+    /// Partitions that are not yet known to be complete.
     pub unsettled: u64,
     /// Keys that it holds.
     pub keys: u64,
-    /// Removal marks that it holds.
+    /// Tombstones that it holds.
     pub tombstones: u64,
     /// Members that it considers alive, itself included.
     pub members_alive: u64,
@@ -68,23 +68,23 @@ impl Account {
         })
     }
 
-    /// Whether nothing is left to do.
+    /// Whether the node has caught up, and has no hints or unsettled partitions.
     pub fn is_healed(&self) -> bool {
         !self.catching_up && self.hints == 0 && self.unsettled == 0
     }
 }
 
-/// Asks nodes about themselves.
+/// Queries nodes for member counts, statistics and key holders.
 #[derive(Debug)]
 pub struct HealthPoller {
     client: Client,
 }
 
 impl HealthPoller {
-    /// For nodes at these addresses.
+    /// Creates a poller for the nodes at `addresses`.
     ///
     /// # Errors
-    /// A sentence, when no socket can be opened.
+    /// No socket can be opened.
     pub fn new(addresses: &[SocketAddr], format: Format) -> Result<Self> {
         Ok(Self { client: Client::new(addresses.to_vec())?.with_format(format) })
     }
@@ -97,13 +97,13 @@ impl HealthPoller {
             .collect()
     }
 
-    /// How many members each of these counts; `None` for one that does not answer.
+    /// The member count that each node reports; `None` for one that does not answer.
     pub fn counts(&mut self, nodes: &[SocketAddr]) -> Vec<Option<i32>> {
         let replies = self.ask(nodes, Operation::GetMembershipCount);
         replies.into_iter().map(|reply| reply.and_then(|reply| reply.membership_count)).collect()
     }
 
-    /// What each of these says about itself.
+    /// The statistics of each node; `None` for one without a valid reply.
     pub fn accounts(&mut self, nodes: &[SocketAddr]) -> Vec<Option<Account>> {
         let replies = self.ask(nodes, Operation::GetStats);
         replies.into_iter().map(|reply| Account::parse(&reply?.text()?)).collect()
@@ -115,10 +115,10 @@ impl HealthPoller {
         Holders::parse(&reply.text()?)
     }
 
-    /// Waits until every one of these counts exactly all of them; how long that took.
+    /// Waits until each node reports `nodes.len()` members, and returns the time taken.
     ///
     /// # Errors
-    /// What is still wrong at the limit.
+    /// `limit` has passed. The message names nodes that are silent or report another count.
     pub fn await_counts(&mut self, nodes: &[SocketAddr], limit: Duration) -> Result<Duration> {
         let since = Instant::now();
         loop {
@@ -148,10 +148,10 @@ impl HealthPoller {
         }
     }
 
-    /// Waits until every one of these has nothing left to repair, several looks in a row; how long that took.
+    /// Waits for [`HEALED_LOOKS`] polls in a row in which no node has pending repair. Returns the time until the first.
     ///
     /// # Errors
-    /// What is still to do at the limit.
+    /// `limit` has passed. The message lists the pending work.
     pub fn await_healed(&mut self, nodes: &[SocketAddr], limit: Duration) -> Result<Duration> {
         let since = Instant::now();
         let (mut looks, mut healed_at) = (0, Duration::ZERO);
@@ -179,9 +179,9 @@ impl HealthPoller {
 /// The holders of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holders {
-    /// Its replicas, in reach or not.
+    /// The key's replicas, reachable or not.
     pub replicas: Vec<SocketAddr>,
-    /// All of them are in reach, and no other member stands in or was a replica until just now.
+    /// Whether all replicas are reachable, and the key has no fallback or previous replica.
     pub is_settled: bool,
 }
 
@@ -196,7 +196,7 @@ impl Holders {
                 holders.replicas.push(address.parse().ok()?);
             }
         }
-        // A key without replicas would be one that cannot be lost.
+        // An empty replica list would make loss predictions meaningless.
         (!holders.replicas.is_empty()).then_some(holders)
     }
 }

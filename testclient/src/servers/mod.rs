@@ -1,5 +1,5 @@
-//! The servers under test: nodes that this program starts and ends ([`nodes`], [`own`]), what servers tell of themselves
-//! ([`health`]), and what can be done to those that somebody else has started ([`given`]).
+//! The servers under test: nodes that this program starts and stops ([`nodes`], [`own`]), health polling ([`health`]),
+//! and fault injection for external servers ([`given`]).
 
 #[cfg(target_os = "linux")]
 pub mod client_loads;

@@ -1,9 +1,9 @@
 //! The node processes of a scenario: started, killed, stopped and restarted one by one.
 //!
 //! Every node is `violet serve` with its own member list, so that a scenario decides which members a newcomer knows.
-//! Signals go only to children that have not been waited for, whose ids cannot have passed to others. Dropping the
-//! nodes kills those that are left; should this program be killed itself, the nodes notice (`--exit-with-parent`), and
-//! stopped ones are resumed first by a watching shell.
+//! Signals go only to children that have not been reaped, whose PIDs cannot have been reused. Dropping the nodes kills
+//! those that remain. If this program is killed, a watchdog shell resumes paused nodes, and all nodes exit by
+//! themselves (`--exit-with-parent`).
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -21,9 +21,9 @@ use crate::values::Random;
 
 /// How long a node may take to end after SIGTERM.
 const END_TIME_MAX: Duration = Duration::from_secs(10);
-/// How often a process is looked at that shall end.
+/// The polling interval while waiting for a process to exit.
 const END_POLL: Duration = Duration::from_millis(10);
-/// Lines shown of the log of a node that died by itself.
+/// How many final log lines are shown for a node that exited unexpectedly.
 const LOG_LINES_SHOWN: usize = 8;
 
 /// What all nodes of a scenario share.
@@ -31,9 +31,9 @@ const LOG_LINES_SHOWN: usize = 8;
 pub struct Recipe {
     /// The violet binary.
     pub program: PathBuf,
-    /// That of another release, if there is one.
+    /// The violet binary of another release, for upgrade tests.
     pub other: Option<PathBuf>,
-    /// Where lists, key and logs go.
+    /// The directory for member lists, the cluster key and logs.
     pub directory: PathBuf,
     /// Settings for every node, `name=value`.
     pub settings: Vec<String>,
@@ -48,9 +48,9 @@ struct Slot {
     user: Option<u32>,
     /// Settings of this node alone.
     settings: Vec<String>,
-    /// What only its process has in its environment.
+    /// Extra environment variables for this node.
     environment: Vec<(&'static str, OsString)>,
-    /// It is of the other release.
+    /// Whether the node starts with the binary [`Recipe::other`].
     is_other: bool,
     child: Option<Child>,
     is_stopped: bool,
@@ -66,10 +66,10 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Places for nodes at these addresses; none is started.
+    /// Prepares the directory, the cluster key and a slot for each address, without starting any node.
     ///
     /// # Errors
-    /// A sentence, when the files cannot be written.
+    /// The files cannot be written.
     pub fn new(recipe: Recipe, addresses: &[SocketAddr]) -> Result<Self> {
         fs::create_dir_all(&recipe.directory).with_context(|| cannot("create", &recipe.directory))?;
         let key = recipe.directory.join("cluster.key");
@@ -92,12 +92,12 @@ impl Nodes {
         Ok(Self { recipe, key, slots, watch: None })
     }
 
-    /// The addresses of all places.
+    /// The addresses of all nodes, running or not.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.slots.iter().map(|slot| slot.address).collect()
     }
 
-    /// The places whose nodes were started and not ended by the scenario.
+    /// The indexes of the nodes that have been started and not yet reaped.
     pub fn running(&self) -> Vec<usize> {
         (0..self.slots.len()).filter(|&node| self.slots[node].child.is_some()).collect()
     }
@@ -105,7 +105,7 @@ impl Nodes {
     /// Fails if another process has taken a port.
     ///
     /// # Errors
-    /// A sentence that names the address.
+    /// A node's address cannot be bound.
     pub fn check_ports(&self) -> Result<()> {
         for slot in &self.slots {
             UdpSocket::bind(slot.address).with_context(|| slot.address.to_string())?;
@@ -128,7 +128,7 @@ impl Nodes {
         self.slots[node].settings = settings.iter().map(ToString::to_string).collect();
     }
 
-    /// Gives one node something in its environment, from its next start on.
+    /// Sets a node's extra environment variables, from its next start on.
     pub fn set_environment(&mut self, node: usize, environment: Vec<(&'static str, OsString)>) {
         self.slots[node].environment = environment;
     }
@@ -138,7 +138,7 @@ impl Nodes {
         self.recipe.other.is_some()
     }
 
-    /// From its next start on a node is of the other release, or of this one again.
+    /// Selects the other release's binary, or this one's, from the node's next start on.
     pub fn set_release(&mut self, node: usize, is_other: bool) {
         self.slots[node].is_other = is_other;
     }
@@ -158,15 +158,15 @@ impl Nodes {
         &self.key
     }
 
-    /// Where lists, key and logs are.
+    /// The directory with the member lists, the cluster key and the logs.
     pub fn directory(&self) -> &Path {
         &self.recipe.directory
     }
 
-    /// Starts a node with a member list; an older one of this place must have ended.
+    /// Starts a node with the member list `members`. Its previous process must have exited.
     ///
     /// # Errors
-    /// A sentence, when the process cannot be started.
+    /// The process cannot be started.
     pub fn start(&mut self, node: usize, members: &[usize]) -> Result<()> {
         let list = self.recipe.directory.join(format!("members-{node}.txt"));
         let lines: Vec<String> =
@@ -175,10 +175,10 @@ impl Nodes {
         self.start_again(node)
     }
 
-    /// Starts a node with the command line that it had last.
+    /// Starts a node with its existing member list and its current settings.
     ///
     /// # Errors
-    /// A sentence, when the process cannot be started.
+    /// The process cannot be started.
     pub fn start_again(&mut self, node: usize) -> Result<()> {
         let log = log_path(&self.recipe.directory, node);
         let output = File::options().create(true).append(true).open(&log);
@@ -198,7 +198,7 @@ impl Nodes {
         let mut command = match &slot.namespace {
             None => child::command(program),
             Some(namespace) => {
-                // It replaces itself by the program, so the process stays our child.
+                // `nsenter` execs the program, so the node remains our direct child.
                 let mut command = child::command("nsenter");
                 command.arg(format!("--net={}", namespace.display()));
                 command.args(
@@ -217,7 +217,7 @@ impl Nodes {
         command
     }
 
-    /// SIGKILL to all of these, then waits for their ends; their ports are free afterwards.
+    /// Sends SIGKILL to all `nodes` and then reaps them, so that their ports are free.
     pub fn kill(&mut self, nodes: &[usize]) {
         for &node in nodes {
             if let Some(child) = &mut self.slots[node].child {
@@ -233,28 +233,28 @@ impl Nodes {
         }
     }
 
-    /// SIGTERM, and waits for the end; how long that took.
+    /// Sends SIGTERM to a node, and returns how long it took to exit.
     ///
     /// # Errors
-    /// A sentence, when it does not end.
+    /// The node is not running, or does not exit in time.
     pub fn terminate(&mut self, node: usize) -> Result<Duration> {
         self.signal(node, Signal::TERM)?;
         self.await_end(node, END_TIME_MAX).map(|(elapsed, _)| elapsed)
     }
 
-    /// SIGTERM to all of these at once, then waits for their ends.
+    /// Sends SIGTERM to all `nodes`, and then waits for them to exit.
     ///
     /// # Errors
-    /// A sentence, when one does not end.
+    /// A node is not running, or does not exit in time.
     pub fn terminate_all(&mut self, nodes: &[usize]) -> Result<()> {
         nodes.iter().try_for_each(|&node| self.signal(node, Signal::TERM))?;
         nodes.iter().try_for_each(|&node| self.await_end(node, END_TIME_MAX).map(drop))
     }
 
-    /// Waits until a node has ended by itself; how long that took and how it ended.
+    /// Waits for a node to exit. Returns the time taken and the exit status.
     ///
     /// # Errors
-    /// A sentence, when it goes on.
+    /// The node does not exit within `limit`.
     pub fn await_end(&mut self, node: usize, limit: Duration) -> Result<(Duration, ExitStatus)> {
         let since = Instant::now();
         while since.elapsed() < limit {
@@ -272,10 +272,10 @@ impl Nodes {
         self.slots[node].child.as_mut().and_then(|child| child.try_wait().ok().flatten())
     }
 
-    /// SIGSTOP to all of these.
+    /// Pauses `nodes` with SIGSTOP.
     ///
     /// # Errors
-    /// A sentence, when a process is gone.
+    /// A process is gone.
     pub fn stop(&mut self, nodes: &[usize]) -> Result<()> {
         let pid = |&node: &usize| self.slots[node].child.as_ref().map(|child| child.id() as i32);
         let pids: Vec<i32> = nodes.iter().filter_map(pid).collect();
@@ -287,10 +287,10 @@ impl Nodes {
         Ok(())
     }
 
-    /// SIGCONT to all of these.
+    /// Resumes `nodes` with SIGCONT.
     ///
     /// # Errors
-    /// A sentence, when a process is gone.
+    /// A process is gone.
     pub fn resume(&mut self, nodes: &[usize]) -> Result<()> {
         for &node in nodes {
             self.signal(node, Signal::CONT)?;
@@ -314,7 +314,7 @@ impl Nodes {
         sent.with_context(|| format!("cannot signal node {node}"))
     }
 
-    /// Nodes that have ended without being told to, each with the end of its log.
+    /// Reaps the nodes that exited unexpectedly, and describes each with the end of its log.
     pub fn dead_by_themselves(&mut self) -> Vec<String> {
         let mut dead = Vec::new();
         for node in 0..self.slots.len() {

@@ -1,4 +1,4 @@
-//! A cluster of this program's own, on loopback or in an emulated network.
+//! A cluster that this program starts, on loopback or in an emulated network.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,17 +13,17 @@ use super::nodes::{Nodes, Recipe};
 use super::scratch::Scratch;
 use crate::interrupt::Stop;
 
-/// How long nodes may take to find each other.
+/// The timeout for forming a cluster or settling. Clusters above 30 nodes get one second per node.
 const START_MAX: Duration = Duration::from_secs(30);
-/// How often they are looked at meanwhile.
+/// How often the start-up wait checks for exited nodes and for an interrupt.
 const START_LOOK: Duration = Duration::from_millis(500);
 
 /// How nodes are started.
 #[derive(Clone, Debug)]
 pub struct Home {
-    /// The violet binary, as a whole path.
+    /// The absolute path of the violet binary.
     pub violet: PathBuf,
-    /// Where lists and logs go.
+    /// The directory for member lists and logs.
     pub directory: PathBuf,
     /// UDP port of the first node; the others follow.
     pub port: u16,
@@ -58,18 +58,18 @@ pub struct OwnCluster {
 }
 
 impl OwnCluster {
-    /// Starts so many nodes and waits until each counts all.
+    /// Starts `count` nodes on loopback, and waits until each reports the full member count.
     ///
     /// # Errors
-    /// One sentence.
+    /// A port is unavailable, or the cluster fails to start.
     pub fn start(home: &Home, count: usize, stop: &Stop) -> Result<Self> {
         Self::start_with(home, count, stop, |_| None)
     }
 
-    /// The same, with a setting that differs by node.
+    /// Like [`Self::start`], with an optional extra setting per node from `own_setting`.
     ///
     /// # Errors
-    /// One sentence.
+    /// A port is unavailable, or the cluster fails to start.
     pub fn start_with(
         home: &Home,
         count: usize,
@@ -101,11 +101,11 @@ impl OwnCluster {
         Ok(cluster)
     }
 
-    /// Starts a node at each address, in the network namespace beside it, and waits until each counts all. They have neither
-    /// data directories nor admin ports.
+    /// Starts a node for each pair of address and network namespace, and waits until each reports the full member
+    /// count. The nodes have neither data directories nor admin ports.
     ///
     /// # Errors
-    /// One sentence.
+    /// The cluster fails to start.
     pub fn start_in_namespaces(home: &Home, places: Vec<(SocketAddr, PathBuf)>) -> Result<Self> {
         let (servers, namespaces): (Vec<_>, Vec<_>) = places.into_iter().unzip();
         let everyone = Vec::from_iter(0..servers.len());
@@ -118,10 +118,10 @@ impl OwnCluster {
         Ok(cluster)
     }
 
-    /// Restarts a node with SIGTERM and waits until each counts all again.
+    /// Restarts a node with SIGTERM, and waits until each node reports the full member count again.
     ///
     /// # Errors
-    /// One sentence.
+    /// The node does not exit, start or rejoin.
     pub fn restart(&mut self, node: usize) -> Result<()> {
         self.nodes.terminate(node)?;
         self.nodes.start_again(node)?;
@@ -154,10 +154,10 @@ impl OwnCluster {
         START_MAX.max(Duration::from_secs(self.servers.len() as u64))
     }
 
-    /// Waits until each node counts all, and none is syncing.
+    /// Waits until each node reports the full member count and has nothing left to repair.
     ///
     /// # Errors
-    /// What is left to do at the timeout.
+    /// The wait times out. The message says what is pending.
     pub fn await_whole(&self) -> Result<()> {
         HealthPoller::new(&self.servers, Format::Protobuf)?.await_counts(&self.servers, self.start_max())?;
         self.await_settled()
@@ -166,7 +166,7 @@ impl OwnCluster {
     /// Waits until no node is syncing.
     ///
     /// # Errors
-    /// What is left to do at the timeout.
+    /// The wait times out. The message says what is pending.
     pub fn await_settled(&self) -> Result<()> {
         HealthPoller::new(&self.servers, Format::Protobuf)?
             .await_healed(&self.servers, self.start_max())
