@@ -22,17 +22,17 @@ use violet_measure::load::{RECEIVE_BUFFER_BYTES, waits};
 use violet_measure::wiping::{WipeArguments, Wiping};
 use violet_results::cell::{Asked, CELLS, Cell};
 
-/// Threads beyond this only take cores from the servers.
+/// The limit on `--threads`. More would only take cores from the servers.
 const THREADS_MAX: usize = 64;
 /// Longest that one cell may last, in seconds: a day.
 const SECONDS_MAX: f64 = 86_400.0;
 /// Twice the clients must bring this factor more goodput to count as a gain; less is noise.
 const SATURATION_GAIN: f64 = 1.1;
-/// The search for saturation ends after so many doublings without a gain.
+/// The saturation search ends after this many consecutive doublings of the clients without a gain.
 const STEPS_WITHOUT_GAIN_MAX: usize = 2;
 /// Most clients that the search tries.
 const SATURATION_CLIENTS_MAX: usize = 2_048;
-/// How much more than saturation an overload run asks.
+/// The overload run has this many times the clients that saturate the servers.
 const OVERLOAD_FACTOR: usize = 4;
 
 const CLOSED_LOOP_NOTE: &str = "Closed loop: a slow server lowers the request rate, so tail latencies are not comparable with an open loop's.";
@@ -98,7 +98,7 @@ struct OverloadRecord {
     goodput_ratio: f64,
 }
 
-/// Runs the command; whether nothing failed.
+/// Runs the command. Returns whether no cell failed.
 ///
 /// # Errors
 /// Wrong usage, in one sentence.
@@ -179,7 +179,7 @@ fn plan(arguments: &GridArguments, servers: Vec<SocketAddr>) -> Result<GridPlan>
     })
 }
 
-/// The cells that were asked for; with `--zero-hop` a Z cell behind them for each R cell.
+/// The requested cells, followed with `--zero-hop` by a Z cell for each R cell.
 fn cells(arguments: &GridArguments) -> Result<Vec<Cell>> {
     let mut cells = named_cells(arguments)?;
     if arguments.zero_hop {
@@ -222,7 +222,7 @@ fn wipe(plan: &mut GridPlan, when: &str, progress: &mut Progress) -> Result<()> 
     Ok(())
 }
 
-/// Runs a cell, on an empty cluster unless others have keys there.
+/// Runs a cell, after wiping the servers if that is allowed.
 fn run_wiped(plan: &mut GridPlan, cell: Cell, progress: &mut Progress) -> Result<CellResult> {
     if !plan.removes_keys {
         wipe(plan, &cell.name(), progress)?;
@@ -250,8 +250,8 @@ fn run_wiped(plan: &mut GridPlan, cell: Cell, progress: &mut Progress) -> Result
     Ok(result)
 }
 
-/// Doubles the clients of an R cell until that brings nothing any more, then runs four times as many
-/// as the fewest that came close to the best.
+/// Doubles the clients of an R cell until goodput stops rising. Then runs four times the smallest client count that
+/// came close to the peak.
 fn find_overload(
     plan: &mut GridPlan,
     results: &mut Vec<CellResult>,

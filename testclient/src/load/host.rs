@@ -1,4 +1,4 @@
-//! The machine that makes load, as it stands in results.
+//! Describes the load generator's host for result files.
 
 use std::thread;
 
@@ -22,7 +22,7 @@ pub fn this_machine() -> Machine {
     }
 }
 
-/// What became of the machine over a run.
+/// Records the final load average, and the CPU steal since the sample `before`.
 pub fn after(machine: &mut Machine, before: Option<Ticks>) {
     machine.load_average_after = machine::load_average();
     machine.steal_share = Ticks::steal_share(before, Ticks::now());

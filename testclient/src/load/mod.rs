@@ -1,8 +1,8 @@
-//! The `load` command: stores numbered keys, makes load on them at a rate or with clients, checks every answer, and
-//! says what was seen: as text here, and as a [`RunResult`] in a file.
+//! The `load` command: stores numbered keys, runs an open or closed loop on them, verifies every reply, and reports as
+//! text and as a [`RunResult`] file.
 //!
-//! A percentile stands beside the rate that was asked for only if that was reached; else its line says that it was
-//! not. Ctrl-C ends the phase that runs; what was seen until then is told and written, marked incomplete.
+//! If the requested rate was not reached, the line with the percentiles says so. Ctrl-C ends the running phase, and the
+//! partial result is printed and written, marked as incomplete.
 
 pub mod grid;
 pub mod host;
@@ -39,9 +39,9 @@ use violet_results::result::{Arrivals, Check, LAYOUT, OVERWHELMED_POINT, Phase, 
 use violet_results::result_file::{check_writable, write_json};
 use violet_results::words::milliseconds;
 
-/// The rate if none is asked for.
+/// The default for `--rate`, in requests per second.
 const RATE_USUAL: f64 = 1_000.0;
-/// Longest text that values are cut from.
+/// The size limit of the `--value-text` file.
 const VALUE_TEXT_BYTES_MAX: usize = 1 << 30;
 
 /// Options of `load`.
@@ -152,7 +152,7 @@ impl From<ArrivalsChoice> for Arrivals {
     }
 }
 
-/// Runs the command; whether it went to its end and every answer was right.
+/// Runs the command. Returns whether it finished and passed its checks.
 ///
 /// # Errors
 /// Wrong usage, in one sentence.
@@ -322,7 +322,7 @@ struct Run {
     progress: Progress,
     ticks: Option<Ticks>,
     interrupted: Stop,
-    /// Servers that gave a sign of life before the run.
+    /// The servers that passed the liveness check before the run.
     living: Vec<SocketAddr>,
     is_right: bool,
 }
@@ -365,7 +365,7 @@ impl Run {
         let (progress, interrupted) = (&mut self.progress, &self.interrupted);
         let all = self.keys.target.servers.clone();
         if plan.work != Work::Mix {
-            // A load that goes through all keys has nothing to find out about dead servers, and would wait for them.
+            // A fill or full read skips dead servers, which would only delay it with timeouts.
             self.keys.target.servers.clone_from(&self.living);
         }
         let phase = run_phase(plan, &mut self.keys, &mut |phase_progress| {
@@ -425,7 +425,7 @@ impl Run {
         Ok(())
     }
 
-    /// One check for each kind of fault, so that what was looked for is in the file as well as what was found.
+    /// Records a check for each kind of wrong reply, so that the result also shows the kinds that did not occur.
     fn note_checks(&mut self, phase: &str, faults: &Faults) {
         for fault in Fault::ALL {
             let count = faults.counts.get(&fault).copied().unwrap_or(0);
@@ -446,7 +446,7 @@ impl Run {
         }
     }
 
-    /// Writes the result, and removes the keys if it is told how long to wait for that, whatever else went wrong.
+    /// Writes the result and, if `waits_ms` gives the timeouts for it, removes the keys. It does both even after an error.
     fn end(mut self, done: Result<()>, json: Option<&PathBuf>, waits_ms: Option<&Vec<u64>>) -> Result<bool> {
         let was_interrupted = !self.goes_on();
         self.result.incomplete = done.as_ref().err().map(|error| format!("{error:#}"));
@@ -466,7 +466,7 @@ impl Run {
     }
 }
 
-/// What was wrong with values. They are judged in the warm-up, too, which counts for nothing else.
+/// Describes the wrong replies. Unlike the other figures, they include the warm-up.
 fn fault_lines(faults: &Faults, plan: &PhasePlan) -> Vec<String> {
     let with = if 0.0 < plan.warm_up { " (including warm-up)" } else { "" };
     faults.sentences().into_iter().map(|line| line + with).collect()

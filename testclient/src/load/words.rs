@@ -1,7 +1,6 @@
-//! What the `load` command says about a phase.
+//! Formats a phase's results for the `load` command.
 //!
-//! A percentile of an open loop stands beside the rate that was asked for only if that was reached; else its line says
-//! that it was not.
+//! If an open loop did not reach its requested rate, each line with latency percentiles says so.
 
 use violet_results::packed::Packed;
 
@@ -44,8 +43,7 @@ pub fn phase_lines(phase: &Phase, work: Work) -> Vec<String> {
     lines
 }
 
-/// What must stand beside every percentile of an open loop, if nearly all that was due was not answered well, or the
-/// generator was the limit.
+/// The caveat for an open loop's percentiles, if the rate was not reached or the generator was the bottleneck.
 fn remark_on_rate(phase: &Phase) -> Option<String> {
     if !phase.is_rate_reached() {
         let (good, offered) = (phase.good_per_second(), phase.per_second(phase.counts.offered));
