@@ -17,10 +17,10 @@ use super::stacks::Stacks;
 /// Beyond the profile's own time, a node may take this long to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What a node answered.
+/// A node's profile, as its admin server returned it.
 #[derive(Debug)]
 pub enum Answer {
-    /// Addresses.
+    /// Stacks of unresolved addresses.
     Raw(String),
     /// Folded stacks, from a release without raw profiles.
     Folded(String),
@@ -29,7 +29,7 @@ pub enum Answer {
 /// Profiles all nodes at once, with system calls.
 ///
 /// # Errors
-/// One sentence.
+/// A node's admin server is unreachable or returns an error.
 pub fn record(admins: &[SocketAddr], seconds: u64, hz: u32) -> Result<Vec<Answer>> {
     std::thread::scope(|scope| {
         let asked: Vec<_> =
@@ -64,10 +64,11 @@ fn fetch(admin: SocketAddr, seconds: u64, hz: u32) -> Result<Answer> {
 }
 
 impl Answer {
-    /// The stacks, named by the node's `binary`. Its files go into `directory`.
+    /// Converts the profile to stacks, resolving raw addresses with the node's `binary`. Temporary files go into
+    /// `directory`.
     ///
     /// # Errors
-    /// One sentence.
+    /// The addresses cannot be resolved, or the profile is malformed.
     pub fn stacks(&self, binary: &Path, directory: &Path) -> Result<Stacks> {
         let raw = match self {
             Self::Raw(raw) => raw,
@@ -85,7 +86,7 @@ impl Answer {
     }
 }
 
-/// A node's own profile with our names. A node that did nothing has an empty one.
+/// Parses a node's folded profile and shortens its frame names. An idle node's profile is empty.
 pub fn shortened(folded: &str) -> Result<Stacks> {
     let mut stacks = Stacks::default();
     for line in folded.lines().filter(|line| !line.is_empty()) {
@@ -100,7 +101,7 @@ pub fn shortened(folded: &str) -> Result<Stacks> {
     Ok(stacks)
 }
 
-/// Names of the C library may begin with underscores.
+/// Shortens a frame of the built-in profiler. A non-Rust name that starts with `__` is taken to be from libc.
 fn shorten_pprof(name: &str) -> Option<String> {
     let is_library = name.starts_with("__") && !name.contains("::") && !name.starts_with("__rust");
     if is_library { names::shorten_library(name, "libc") } else { names::shorten(name) }

@@ -1,8 +1,7 @@
-//! A check of the hot path that does not depend on speed: what may not be there is not there.
+//! `flame check`: tests that the hot path is free of forbidden work, regardless of the machine's speed.
 //!
-//! A short run under load is sampled, and the shares of the named groups are printed. Where requests
-//! are worked on, no sample may show formatting, and few may show socket set-up or allocation
-//! ([`Forbidden::share_max`]).
+//! It samples a short run under load, and prints the share of each frame group. On the request path, no sample may show
+//! formatting, and few may show socket set-up or allocation ([`Forbidden::share_max`]).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,11 +18,11 @@ use super::take::{self, HowArguments, UNKNOWN_SHARE_MAX};
 use violet_measure::load::steady::Entry;
 use violet_results::table::Table;
 
-/// Fewer samples on the request path say nothing about what is missing in them.
+/// The request-path samples that the check needs. With fewer, the absence of a frame proves nothing.
 const PATH_SAMPLES_MIN: u64 = 200;
-/// Runs that are made at most to get them.
+/// The most runs that are made to collect [`PATH_SAMPLES_MIN`] samples.
 const RUNS_MAX: usize = 4;
-/// Functions named of those that lead to what is forbidden.
+/// How many callers of forbidden frames the report names.
 const CULPRITS_SHOWN_MAX: usize = 6;
 
 /// Options of `check`.
@@ -40,7 +39,7 @@ pub struct CheckArguments {
 const USUAL: Side = Side { config: "usual", settings: &[] };
 const PLANTED: Side = Side { config: "planted", settings: &[("replication-sockets", "per-request")] };
 
-/// Small, with everything that requests need: replies, replication, forwarding.
+/// The check's workload: a small cluster that exercises replies, replication and forwarding.
 const RUN: Episode = Episode {
     name: "check",
     title: "",
@@ -55,11 +54,11 @@ const RUN: Episode = Episode {
     original: None,
 };
 
-/// Runs the check; whether all is as it must be. Without perf it is skipped, since the nodes' own
-/// profiler sees no system calls as such and takes too few samples of a node that mostly sleeps.
+/// Runs the check, and returns whether it passed. It is skipped if perf is unavailable, because the built-in profiler
+/// sees no kernel frames and takes too few samples of a mostly idle node.
 ///
 /// # Errors
-/// One sentence, when nothing could be sampled.
+/// Nothing could be sampled.
 pub fn run(arguments: &CheckArguments) -> Result<bool> {
     let (sampler, note) = arguments.how.sampler.settle()?;
     if let Some(why) = note {
@@ -93,7 +92,7 @@ pub fn run(arguments: &CheckArguments) -> Result<bool> {
     Ok(is_found)
 }
 
-/// Samples of as many runs as are needed; it does not matter how well the machine kept up.
+/// Merges runs until there are enough request-path samples, whether or not they reached the offered rate.
 fn gather(side: Side, how: &HowArguments, sampler: Sampler) -> Result<Stacks> {
     let mut stacks = Stacks::default();
     for _ in 0..RUNS_MAX {
@@ -133,7 +132,7 @@ fn judge(stacks: &Stacks) -> Vec<String> {
     findings
 }
 
-/// The share of something forbidden, and in words, with the functions whose work led to it.
+/// The fraction of all samples that show `what` on the request path, and a description that names the main callers.
 fn presence(stacks: &Stacks, what: Forbidden) -> (f64, String) {
     let mut culprits: BTreeMap<&str, u64> = BTreeMap::new();
     for (frames, samples) in stacks.iter() {

@@ -1,9 +1,9 @@
 //! Two profiles compared: by share and by processor time per request.
 //!
-//! Shares alone mislead: what stays the same looks larger when something else has gone. So every
-//! figure comes in microseconds per request as well, and the pictures are drawn in nanoseconds per
-//! request. There are two, since a stack that only one side has shows only in that side's shape.
-//! Without the CPU time per request of both sides, only their shares are compared.
+//! Shares alone mislead: an unchanged cost looks larger when another one disappears. So every figure is also given in
+//! microseconds per request, and the graphs are drawn in nanoseconds per request. There are two graphs, because a stack
+//! that only one side has is visible only with that side's frame widths. Unless the CPU time per request of both sides
+//! is known, only shares are compared.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,11 +19,11 @@ use super::picture;
 use super::stacks::Stacks;
 use violet_results::table::Table;
 
-/// In the shape of the second profile.
+/// The differential flame graph with frame widths from the second profile.
 pub const FORWARD_FILE: &str = "before-to-after.svg";
-/// In the shape of the first profile.
+/// The differential flame graph with frame widths from the first profile.
 pub const BACKWARD_FILE: &str = "after-to-before.svg";
-/// The tables.
+/// The file with the comparison tables.
 pub const TABLE_FILE: &str = "table.md";
 
 /// Most rows of a table of frames.
@@ -51,7 +51,7 @@ pub struct DiffArguments {
 /// Compares and prints the tables.
 ///
 /// # Errors
-/// One sentence.
+/// The profiles cannot be read or compared, or the output cannot be written.
 pub fn run(arguments: &DiffArguments) -> Result<bool> {
     let find = |named: &Path| {
         let inside = arguments.out.join(named);
@@ -67,7 +67,7 @@ pub fn run(arguments: &DiffArguments) -> Result<bool> {
     Ok(true)
 }
 
-/// Including those that a directory's stacks lack.
+/// The number of samples taken, including any that were pruned from the stored stacks.
 fn recorded_samples(input: &Input) -> u64 {
     input.meta.as_ref().map_or(input.stacks.samples(), |meta| meta.sampling.samples)
 }
@@ -111,7 +111,7 @@ impl<'a> Side<'a> {
         )
     }
 
-    /// Counts as thousandths of the cost's unit.
+    /// The stacks with each count converted to thousandths of the cost unit.
     fn scaled(&self) -> Stacks {
         self.stacks.scaled(self.cost(1_000))
     }
@@ -120,7 +120,7 @@ impl<'a> Side<'a> {
 /// Writes pictures and tables into a folder; returns the tables.
 ///
 /// # Errors
-/// One sentence.
+/// The profiles cannot be read or compared, or the output cannot be written.
 pub fn write(before: &Path, after: &Path, folder: &Path) -> Result<String> {
     compare(&input::read_pair(before, after, &[])?, folder)
 }
@@ -206,7 +206,7 @@ fn row(name: &str, before: &Side, after: &Side, (old, new): (u64, u64), verdict:
     row
 }
 
-/// From the shares of all samples where they are known: the stacks in files are cut.
+/// Compares the frame groups. It prefers the shares in `meta.json`, because the stored stacks are pruned.
 fn group_table(before: &Side, after: &Side) -> Table {
     let mut table = empty_table("group", before.is_timed);
     let samples = |side: &Side, group: groups::Group| {

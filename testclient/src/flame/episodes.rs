@@ -1,9 +1,9 @@
 //! The episodes: pairs of settings whose difference a flame graph shows, one row each.
 //!
-//! The first three are the original's of 2015, made again as settings; the fourth shows what lay behind
-//! its first. The others are steps of this project's own tuning that exist as settings or as an earlier commit.
-//! Both sides of an episode get the same load: the same nodes, requests and offered rate, which the slower side
-//! must be able to serve, since graphs of different amounts of work cannot be compared.
+//! The first three reproduce the tuning steps of the 2015 system as settings, and the fourth shows the lock behind its
+//! first step. The others are Violet's own tuning steps, undone by a setting or by an earlier commit. Both sides of an
+//! episode get the same nodes, requests and offered rate. The slower side must sustain that rate, because graphs of
+//! different amounts of work cannot be compared.
 
 use anyhow::{Result, anyhow};
 use violet_client::Format;
@@ -25,30 +25,30 @@ pub struct Side {
     pub settings: Settings,
 }
 
-/// Before and after.
+/// An experiment that profiles the same load before and after one change.
 #[derive(Clone, Copy, Debug)]
 pub struct Episode {
-    /// Its name; folders begin with its number in the table and this.
+    /// The episode's name. Its folders are called `NUMBER-NAME-…`.
     pub name: &'static str,
     /// What is changed, in a few words.
     pub title: &'static str,
-    /// How it was.
+    /// The configuration without the change.
     pub before: Side,
-    /// How it is.
+    /// The configuration with the change.
     pub after: Side,
     /// The commit that `before` runs, if no setting undoes the change.
     pub before_commit: Option<&'static str>,
-    /// Settings of both.
+    /// The node settings that both sides share.
     pub common: Settings,
     /// Nodes of the cluster.
     pub nodes: usize,
-    /// Requests a second, offered.
+    /// The offered requests per second.
     pub rate: u32,
     /// What the generator sends.
     pub load: Load,
     /// What to look for in the graphs.
     pub look_at: &'static str,
-    /// What the original of 2015 reported, if this is one of its three: an improvement, each time.
+    /// The gain that the 2015 system reported, if this is one of its three tuning steps.
     pub original: Option<Original>,
 }
 
@@ -57,7 +57,7 @@ pub struct Episode {
 pub struct Original {
     /// The gain that it reported.
     pub result: &'static str,
-    /// Why Violet may show none.
+    /// Why Violet may show no such gain.
     pub difference: &'static str,
 }
 
@@ -101,9 +101,9 @@ pub enum Load {
 pub struct Datagrams {
     /// Which node the clients ask.
     pub entry: Entry,
-    /// Sockets of the generator: few make many replies go to one address.
+    /// The generator's socket count. With few sockets, many replies go to one address.
     pub sockets: usize,
-    /// What they send.
+    /// The requests to send.
     pub traffic: Traffic,
 }
 
@@ -135,7 +135,7 @@ const LONG_QUEUE: [(&str, &str); 2] = [("job-batches", "512"), ("memory-mib", "2
 /// The 2015 node: four workers, and one job per datagram.
 const AS_IN_2015: Settings =
     &[("workers", "4"), ("inline-batch", "0"), ("batch-datagrams", "1"), LONG_QUEUE[0], LONG_QUEUE[1]];
-/// The same with two replicas, so that one of three nodes has to forward a request.
+/// [`AS_IN_2015`] with two replicas, so that one of three nodes has to forward a request.
 const AS_IN_2015_TWO_COPIES: Settings = &[
     ("workers", "4"),
     ("inline-batch", "0"),
@@ -151,15 +151,15 @@ const BY_WORKERS: Settings = &[("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[
 #[cfg(target_os = "linux")]
 const PLAIN_BATCHES_ONLY: &str = "6b95f683";
 
-/// The last release that assumes that all pairs of members talk often, and has neither bundles nor local misses.
+/// Release 0.2.0: the last that assumes that all pairs of members talk often, and has neither bundles nor local misses.
 const RELEASE_0_2: &str = "7f48d710";
 
-/// The last release that has rare branches inside its request path, and allocates each waiting memcached reply.
+/// Release 0.3.0: the last that has rare branches inside its request path, and allocates each waiting memcached reply.
 const RELEASE_0_3: &str = "f78e63c2";
 
 /// A configuration without settings, to tune from.
 pub const DEFAULTS: Side = Side { config: "defaults", settings: &[] };
-/// The episode whose cluster and load it uses.
+/// The episode whose cluster and load [`DEFAULTS`] uses.
 const DEFAULTS_EPISODE: &str = "fan-out";
 
 /// All episodes; `EPISODE=1` is the first.
@@ -523,7 +523,7 @@ pub const EPISODES: &[Episode] = &[
 /// The episode of a number, counted from 1, or of a name.
 ///
 /// # Errors
-/// A sentence that lists what there is.
+/// The episode is unknown. The message lists the valid ones.
 pub fn find(wanted: &str) -> Result<(usize, &'static Episode)> {
     let is_it =
         |(index, episode): &(usize, &Episode)| wanted == episode.name || wanted.parse() == Ok(index + 1);
@@ -534,10 +534,10 @@ pub fn find(wanted: &str) -> Result<(usize, &'static Episode)> {
     })
 }
 
-/// The first episode that has a configuration, and that side of it.
+/// Finds a configuration by name, with the first episode that has it.
 ///
 /// # Errors
-/// A sentence that lists what there is.
+/// The configuration is unknown. The message lists the valid ones.
 pub fn find_config(wanted: &str) -> Result<(&'static Episode, Side)> {
     let defaults = (find(DEFAULTS_EPISODE)?.1, DEFAULTS);
     let sides = || {

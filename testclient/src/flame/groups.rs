@@ -1,4 +1,4 @@
-//! Named groups of frames, and frames that must not be where requests are worked on.
+//! Classifies stack frames into groups, and defines the frames that are forbidden on the request path.
 //!
 //! A sample belongs to the group of its innermost frame that belongs to any: a hash below a codec is
 //! hashing, what the kernel does below `sendmmsg` is sending. So the groups add up to all samples. On
@@ -18,13 +18,13 @@ pub enum Group {
     Receive,
     /// Waiting for locks.
     Locks,
-    /// Getting and returning memory.
+    /// Allocating and freeing memory.
     Allocation,
     /// Hashes, checksums and tags.
     Hashing,
     /// Values and their index.
     Store,
-    /// Requests, replies and frames, to and from bytes.
+    /// Encoding and decoding requests, replies and frames.
     Codec,
     /// The job channel, sleeping and waking.
     Channel,
@@ -47,7 +47,7 @@ impl Group {
         Self::Rest,
     ];
 
-    /// As reports name it.
+    /// The group's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::SocketSetUp => "socket set-up",
@@ -64,7 +64,7 @@ impl Group {
     }
 }
 
-/// Whole names and their groups: system calls, in the kernel and as the C library names them.
+/// The groups of system calls and libc functions, matched by exact name.
 const CALLS: &[(&str, Group)] = &[
     ("socket", Group::SocketSetUp),
     ("bind", Group::SocketSetUp),
@@ -89,11 +89,11 @@ const CALLS: &[(&str, Group)] = &[
     ("munmap", Group::Allocation),
 ];
 
-/// Kernel functions that stand for a call that is not in the stack (any more).
+/// Kernel functions that do the work of a system call whose frame is not on the stack, such as a deferred close.
 const KERNEL_FUNCTIONS: &[(&str, Group)] =
     &[("sock_close", Group::SocketSetUp), ("task_work_run", Group::SocketSetUp)];
 
-/// Beginnings of names and their groups; the first that fits counts.
+/// Frame name prefixes and their groups. The first match wins.
 const BEGINNINGS: &[(&str, Group)] = &[
     ("server::sockets::", Group::SocketSetUp),
     ("server::SingleUse::", Group::SocketSetUp),
@@ -140,7 +140,7 @@ const BEGINNINGS: &[(&str, Group)] = &[
     ("server::Listener::sleep", Group::Channel),
 ];
 
-/// Kernel calls by which threads wait for each other; only the frames around them tell which group they belong to.
+/// The frames of a futex call. Such a sample counts as [`Group::Locks`] unless another of its frames has a group.
 const FUTEX: [&str; 2] = ["sys_futex_[k]", "syscall"];
 
 /// Functions that only pass a call on, so that their samples belong to the caller's group.
@@ -173,26 +173,26 @@ pub fn shares(stacks: &Stacks) -> Vec<(Group, f64)> {
     Group::ALL.into_iter().map(|group| (group, stacks.share(|frames| group_of(frames) == group))).collect()
 }
 
-/// What allocation may take where requests are worked on: no request needs any, but tables grow, and a shard takes
-/// another chunk when it is full. The functions that allocate are named by the check.
+/// The fraction of all samples that may show allocation on the request path. No request needs to allocate, but tables
+/// grow, and a full shard takes another chunk. The check names the functions that allocate.
 const ALLOCATION_SHARE_MAX: f64 = 0.02;
 
-/// What has no place where a request is worked on.
+/// Work that does not belong on the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forbidden {
     /// Opening or closing a socket.
     SocketSetUp,
-    /// Making text.
+    /// String formatting.
     Formatting,
-    /// Asking for memory.
+    /// Allocating or freeing memory.
     Allocation,
 }
 
 impl Forbidden {
-    /// All of them.
+    /// All kinds of forbidden work.
     pub const ALL: [Self; 3] = [Self::SocketSetUp, Self::Formatting, Self::Allocation];
 
-    /// As reports name it.
+    /// The name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::SocketSetUp => "socket set-up",
@@ -201,8 +201,8 @@ impl Forbidden {
         }
     }
 
-    /// Share of all samples that is put up with: nothing, but for tables that grow, and for a sample or two of what the
-    /// kernel does where it also closes sockets (`task_work_run`). A socket for each request is a quarter of all.
+    /// The tolerated fraction of all samples. It allows for growing tables, and for a few samples of `task_work_run`,
+    /// which does other work besides closing sockets. A socket per request would take a quarter of all samples.
     pub fn share_max(self) -> f64 {
         match self {
             Self::SocketSetUp => 0.005,
@@ -223,16 +223,15 @@ impl Forbidden {
 /// The functions that execute requests and that send their output.
 const REQUEST_PATH: [&str; 2] = ["server::Runner::run_batch", "server::Runner::flush"];
 
-/// Beginnings of names of library functions. What they do is the work of their caller.
+/// Name prefixes of library functions, whose work is attributed to their caller.
 const LIBRARIES: [&str; 6] = ["alloc::", "allocator_api2::", "core::", "std::", "hashbrown::", "__rust"];
 
-/// Whether a sample was taken where requests are worked on.
+/// Whether a stack contains a function of [`REQUEST_PATH`].
 pub fn is_on_request_path(frames: &[&str]) -> bool {
     frames.iter().any(|frame| REQUEST_PATH.contains(frame))
 }
 
-/// The function whose work led to a forbidden frame where requests are worked on: the one of ours that stands closest
-/// before it; `None` when there is no such frame.
+/// The nearest non-library caller of the first forbidden frame on the request path; `None` if there is no such frame.
 pub fn culprit<'a>(frames: &[&'a str], what: Forbidden) -> Option<&'a str> {
     let start = frames.iter().position(|frame| REQUEST_PATH.contains(frame))?;
     let path = &frames[start..];

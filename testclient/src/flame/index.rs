@@ -35,7 +35,7 @@ sides overlap. <a href="README.md">More about these profiles.</a></p>
 /// Writes the page.
 ///
 /// # Errors
-/// One sentence.
+/// There are no readable episodes, or the page cannot be written.
 pub fn write(out: &Path) -> Result<()> {
     let mut taken = Vec::new();
     for (index, episode) in EPISODES.iter().enumerate() {
@@ -60,7 +60,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// `None` when it has not been taken.
+    /// Reads both sides of an episode; `None` if either has not been recorded.
     fn read(out: &Path, number: usize, episode: &'static Episode) -> Result<Option<Self>> {
         let folder = |what| out.join(episodes::folder(number, episode, what));
         if !folder("before").is_dir() || !folder("after").is_dir() {
@@ -74,7 +74,7 @@ impl Pair {
         episodes::folder(self.number, self.episode, what)
     }
 
-    /// Change of the processor time per request as a share; negative is less.
+    /// The relative change in CPU time per request. A negative value is a saving.
     fn change(&self) -> Option<f64> {
         let us = |meta: &Meta| meta.result.cpu_us_per_request;
         Some(us(&self.after)? / us(&self.before)? - 1.0)
@@ -183,7 +183,7 @@ fn unreproduced(taken: &[Pair]) -> String {
     )
 }
 
-/// What came of all episodes, in one sentence.
+/// Summarizes all episodes in one sentence.
 fn verdict(taken: &[Pair]) -> String {
     let (mut less, mut more, mut same, mut unknown) = (Vec::new(), Vec::new(), 0, 0);
     for pair in taken {

@@ -19,9 +19,9 @@ pub struct Input {
     pub name: String,
     /// What is known about its load.
     pub about: String,
-    /// Only a directory has one.
+    /// The contents of `meta.json`, which only a directory of `flame take` has.
     pub meta: Option<Meta>,
-    /// `None` if the nodes were idle, or if the file has no costs beside it.
+    /// `None` if the nodes were idle, or if the file has no matching `.costs.json`.
     pub cpu_us_per_request: Option<f64>,
     /// Whether it was read from a flame graph, whose frames have no module paths.
     pub is_graph: bool,
@@ -119,7 +119,7 @@ fn file(path: &Path, binaries: &[PathBuf]) -> Result<Input> {
     Ok(Input { name, about, meta: None, cpu_us_per_request, is_graph, stacks })
 }
 
-/// `None` if there are none, or if they belong to an earlier file of this name.
+/// Reads a profile's `.costs.json`; `None` if that is missing or belongs to an earlier profile of this name.
 fn costs(profile: &Path) -> Result<Option<Costs>> {
     let path = profile.with_added_extension("costs.json");
     let Ok(bytes) = fs::read(&path) else { return Ok(None) };
@@ -127,7 +127,7 @@ fn costs(profile: &Path) -> Result<Option<Costs>> {
     Ok((costs.profile_bytes == fs::metadata(profile)?.len()).then_some(costs))
 }
 
-/// Has `violet profile` name the addresses of a raw profile. The program that the profile names is read, but never run.
+/// Symbolizes a raw profile with `violet profile`. The program that the profile names is read, but never run.
 fn resolve(path: &Path, raw: &str, binaries: &[PathBuf]) -> Result<Stacks> {
     const OUTPUT: &str = "/dev/stdout";
     let beside =

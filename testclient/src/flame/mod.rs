@@ -78,10 +78,10 @@ pub struct IndexArguments {
     pub out: PathBuf,
 }
 
-/// Runs the command; whether nothing failed.
+/// Runs the command, and returns whether it succeeded.
 ///
 /// # Errors
-/// Wrong usage or a missing means, in one sentence.
+/// Invalid arguments, a missing tool or file, or a failed recording.
 pub fn run(arguments: &FlameArguments) -> Result<bool> {
     match &arguments.command {
         FlameCommand::List => {

@@ -1,15 +1,15 @@
-//! Names of frames as a person wants them: without hashes, generics, closures and machinery.
+//! Shortens frame names by removing hashes, generics, closures and runtime boilerplate.
 //!
-//! [`shorten`] turns a demangled name into `module::Type::function`; `None` is a frame that says
-//! nothing (thread start-up, the workings of `catch_unwind`, the way into the kernel). Kernel frames
-//! keep the mark `_[k]`, which flame graphs colour by.
+//! [`shorten`] turns a demangled name into `module::Type::function`. `None` drops an uninformative frame, such as
+//! thread start-up, `catch_unwind` or kernel entry. Kernel frames get the suffix `_[k]`, by which flame graphs colour
+//! them.
 
-/// The mark of kernel frames.
+/// The suffix of kernel frames.
 pub const KERNEL: &str = "_[k]";
 /// A frame without a name.
 pub const UNKNOWN: &str = "[unknown]";
 
-/// Beginnings of names that say nothing about the work.
+/// Names and prefixes of runtime boilerplate frames, which are dropped.
 const MACHINERY: &[&str] = &[
     "std::rt",
     "std::sys::backtrace",
@@ -33,8 +33,7 @@ const MACHINERY: &[&str] = &[
     "server::start_data_plane",
 ];
 
-/// Parts of the standard library that are inlined everywhere, and only say how a loop is written or
-/// that a value is wrapped.
+/// Standard library modules whose frames are dropped: they are inlined everywhere, and only show iterators and wrappers.
 const GLUE: &[&str] = &[
     "core::array",
     "core::cell",
@@ -78,11 +77,11 @@ const GLUE: &[&str] = &[
     "std::cell",
 ];
 
-/// Kernel frames on the way in and out of it.
+/// Prefixes of the kernel's entry and exit frames, which are dropped.
 const KERNEL_MACHINERY: &[&str] =
     &["entry_SYSCALL", "do_syscall", "x64_sys_call", "asm_", "___", "ret_from_fork", "__do_sys", "__se_sys"];
 
-/// A frame of the program or one of its libraries.
+/// Shortens the name of a user-space frame; `None` if the frame should be dropped.
 pub fn shorten(name: &str) -> Option<String> {
     if name.is_empty() || name.starts_with(UNKNOWN) {
         return Some(UNKNOWN.to_owned());
@@ -105,7 +104,7 @@ pub fn shorten(name: &str) -> Option<String> {
     (!short.is_empty() && !is_machinery(&short)).then_some(short)
 }
 
-/// Whether a name says nothing: one of the above, or below one that is a path.
+/// Whether to drop a frame: it matches [`MACHINERY`] or [`GLUE`], or is a method of a slice or type parameter.
 fn is_machinery(short: &str) -> bool {
     let (first, rest) = short.split_once("::").unwrap_or((short, ""));
     // A method of a type parameter or of a slice.
@@ -123,28 +122,28 @@ fn is_machinery(short: &str) -> bool {
     })
 }
 
-/// A frame of the kernel.
+/// Shortens the name of a kernel frame and appends [`KERNEL`]; `None` for entry and exit frames.
 pub fn shorten_kernel(name: &str) -> Option<String> {
     if KERNEL_MACHINERY.iter().any(|start| name.starts_with(start)) {
         return None;
     }
     let name = name.strip_prefix("__x64_").unwrap_or(name);
-    // What the compiler has split off still is that function.
+    // Merge compiler-generated parts, such as `name.cold`, into their function.
     let name = name.split('.').next().unwrap_or(name);
     Some(format!("{name}{KERNEL}"))
 }
 
-/// A frame of a C library, of which only exported names are known.
+/// Shortens the name of a frame in a C library, for which only exported symbols are known.
 pub fn shorten_library(name: &str, library: &str) -> Option<String> {
     if name.starts_with(UNKNOWN) {
         let library = library.rsplit('/').next().unwrap_or(library);
-        // Named after the library, it is still unknown what it does there.
+        // The frame names its library, but still counts as unknown.
         return Some(format!("{UNKNOWN}_{library}"));
     }
     shorten(name.trim_start_matches("__GI_").trim_start_matches('_').trim_start_matches("libc_"))
 }
 
-/// Module, type and function: the first and the last two of the path.
+/// Reduces one of Violet's paths to its first and last two segments, usually module, type and function.
 fn own(path: &[&str]) -> String {
     match path {
         [first, .., last_but_one, last] if path.len() > 3 => format!("{first}::{last_but_one}::{last}"),
@@ -183,7 +182,7 @@ fn type_of(text: &str) -> &str {
     text.trim_start_matches(['&', '*']).trim_start_matches("mut ").trim_start_matches("dyn ")
 }
 
-/// Where `wanted` stands outside of brackets.
+/// The offset of `wanted`, which starts with a space, outside any angle brackets.
 fn find_outside(text: &str, wanted: &str) -> Option<usize> {
     let mut depth = 0_usize;
     for (at, byte) in text.bytes().enumerate() {
@@ -197,7 +196,7 @@ fn find_outside(text: &str, wanted: &str) -> Option<usize> {
     None
 }
 
-/// The bracket that closes the one at `open`; the arrow of a function's type is none.
+/// The offset of the `>` that closes the `<` at `open`, ignoring `->`.
 fn matching(text: &str, open: usize) -> Option<usize> {
     let mut depth = 0_usize;
     for (at, byte) in text.bytes().enumerate().skip(open) {

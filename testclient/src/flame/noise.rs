@@ -9,7 +9,7 @@ use super::record::Meta;
 
 /// The mark of a difference that may be chance.
 pub const NOISE: &str = "noise";
-/// As in the nodes' own profiler.
+/// A profile with fewer samples gets a warning, as in the nodes' own profiler.
 const SAMPLES_MIN: u64 = 200;
 
 /// The lowest and highest plausible CPU time per request, in microseconds.
@@ -44,7 +44,7 @@ pub fn verdict(before: &Range, after: &Range) -> &'static str {
     }
 }
 
-/// What to do, if there are too few samples.
+/// A warning with advice, if there are too few samples.
 pub fn few_samples(samples: u64) -> Option<String> {
     (samples < SAMPLES_MIN).then(|| {
         format!(

@@ -13,22 +13,21 @@ use super::stacks::Stacks;
 /// Frames narrower than this share of the picture, in percent, are left out of it.
 const WIDTH_PERCENT_MIN: f64 = 0.1;
 
-/// Draws stacks.
+/// Writes a flame graph to `path`.
 ///
 /// # Errors
-/// One sentence.
+/// The graph cannot be rendered or written.
 pub fn draw(stacks: &Stacks, title: &str, subtitle: &str, path: &Path) -> Result<()> {
     let mut options = options(title, subtitle, "samples");
     options.colors = Palette::Multi(MultiPalette::Rust);
     write(&mut options, stacks.text().as_bytes(), path)
 }
 
-/// Draws what has changed from one to the other, in the shape of the other: red has grown, blue has
-/// shrunk. Counts are in `unit`. `is_reversed` is for the way back, whose colours shall
-/// mean the same.
+/// Writes a differential flame graph with the frame widths of `to`: red has grown, and blue has shrunk. Counts are in
+/// `unit`. Set `is_reversed` if `from` is the later profile, so that the colours keep their meaning.
 ///
 /// # Errors
-/// One sentence.
+/// The graph cannot be rendered or written.
 pub fn draw_difference(
     from: &Stacks,
     to: &Stacks,

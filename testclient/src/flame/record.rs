@@ -1,4 +1,4 @@
-//! What is kept of a profile besides its stacks: `meta.json`.
+//! A profile's metadata, stored as `meta.json`.
 
 use std::cmp::Ordering;
 use std::fs;
@@ -15,38 +15,38 @@ use super::stacks::Stacks;
 use crate::machine;
 use crate::tally::Tally;
 
-/// Names of the files in a profile's folder.
+/// The metadata file in a profile's folder.
 pub const META_FILE: &str = "meta.json";
-/// The stacks, as text.
+/// The file with the folded stacks.
 pub const STACKS_FILE: &str = "stacks.folded";
-/// The picture.
+/// The file with the flame graph.
 pub const FLAME_FILE: &str = "flame.svg";
 
-/// A run of less than this share of the offered rate has not reached it.
+/// A run has reached its offered rate if its goodput is at least this fraction of it.
 const REACHED_SHARE_MIN: f64 = 0.98;
 
-/// How a profile came about, and what was measured meanwhile.
+/// The setup of a profile, and the measurements taken with it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Meta {
-    /// Its folder.
+    /// The name of the profile's folder.
     pub name: String,
     /// The configuration, if it is one of the episodes'.
     pub config: Option<String>,
-    /// The commit that was checked out, "-dirty" behind it if files had been changed.
+    /// The commit that was checked out, with the suffix "-dirty" if files were modified.
     pub commit: String,
     /// Settings that differ from the defaults, `name=value`.
     pub settings: Vec<String>,
-    /// What was asked.
+    /// The offered load.
     pub load: LoadRecord,
-    /// What came of it.
+    /// The measured rate, CPU time and latency.
     pub result: ResultRecord,
     /// How it was sampled.
     pub sampling: SamplingRecord,
-    /// Where.
+    /// The host on which it was recorded.
     pub machine: MachineRecord,
 }
 
-/// What was asked.
+/// The load that was offered during a profile.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LoadRecord {
     /// Nodes of the cluster.
@@ -60,39 +60,38 @@ pub struct LoadRecord {
     pub batch: Option<u64>,
     /// Sockets of the generator.
     pub sockets: usize,
-    /// Different keys.
+    /// The number of distinct keys.
     pub keys: usize,
     /// Bytes of each value.
     pub value_bytes: usize,
-    /// Gets of a hundred requests; the others were puts.
+    /// The percentage of GETs. The other requests were PUTs.
     pub gets_percent: usize,
-    /// Before the measurement.
+    /// Seconds of load before the measurement.
     pub warm_up_seconds: u64,
-    /// How long was measured and sampled in each round.
+    /// Seconds of measurement and sampling per round.
     pub seconds: u64,
     /// Rounds, each with a new cluster; an episode's sides take turns.
     pub rounds: usize,
 }
 
-/// What came of the load, in the round with the median processor time. The loop is open: latency runs
-/// from the moment when a request was due.
+/// The results of the round with the median CPU time. The loop is open, so latency counts from the scheduled send time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ResultRecord {
-    /// Answers with success per second.
+    /// Successful replies per second.
     pub rate_reached: f64,
-    /// Whether that is what was offered.
+    /// Whether every round reached the offered rate.
     pub offered_was_reached: bool,
-    /// Processor time of all nodes per answer, from the scheduler.
+    /// The CPU time of all nodes per reply, from the scheduler.
     pub cpu_us_per_request: Option<f64>,
-    /// The same of every round, sorted.
+    /// The CPU time per request of every round, sorted.
     pub cpu_us_rounds: Vec<f64>,
-    /// Median.
+    /// The median latency.
     pub p50_ms: f64,
-    /// One of a hundred is slower.
+    /// The 99th percentile of latency.
     pub p99_ms: f64,
-    /// One of a thousand is slower.
+    /// The 99.9th percentile of latency.
     pub p999_ms: f64,
-    /// Slowest.
+    /// The highest latency.
     pub max_ms: f64,
     /// How late the generator itself sent, 99th percentile.
     pub generator_late_p99_ms: f64,
@@ -107,7 +106,7 @@ pub struct ResultRecord {
 pub struct SamplingRecord {
     /// perf or pprof.
     pub sampler: String,
-    /// Why it is not perf.
+    /// Why perf was unavailable, if the built-in profiler was a fallback.
     pub note: Option<String>,
     /// Samples per second of processor time.
     pub hz: u32,
@@ -119,12 +118,12 @@ pub struct SamplingRecord {
     pub groups: Vec<(String, f64)>,
 }
 
-/// Where it ran.
+/// The host on which a profile was recorded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MachineRecord {
-    /// As the processor names itself.
+    /// The CPU model.
     pub processor: String,
-    /// How many of them.
+    /// The number of available CPUs.
     pub cores: usize,
     /// Kernel release.
     pub kernel: String,
@@ -133,7 +132,7 @@ pub struct MachineRecord {
 }
 
 impl ResultRecord {
-    /// From what the generator counted and the processor time of the nodes per answer.
+    /// Builds one round's result from the generator's tally and the nodes' CPU time per reply.
     pub fn new(tally: &Tally, rate_offered: u32, seconds: u64, cpu_us_per_request: Option<f64>) -> Self {
         let (counts, latency) = (tally.counts(), tally.latency(|operation| &operation.corrected));
         let ms = |percentile| latency.ms(percentile);
@@ -153,7 +152,7 @@ impl ResultRecord {
         }
     }
 
-    /// From what the benchmark's generator counted, and the CPU time of the nodes meanwhile.
+    /// Builds one round's result from the benchmark generator's tally and the nodes' total CPU time.
     #[cfg(target_os = "linux")]
     pub fn of_pipelines(
         tally: &bench::Tally,
@@ -182,10 +181,10 @@ impl ResultRecord {
 }
 
 impl Meta {
-    /// Puts rounds of the same load together. The samples are those of all of them.
+    /// Merges rounds of the same load, keeping the results of the median round. `stacks` has the samples of all rounds.
     ///
     /// # Panics
-    /// Without any round.
+    /// If `rounds` is empty.
     pub fn of_rounds(mut rounds: Vec<Self>, stacks: &Stacks) -> Self {
         rounds.sort_by(|one, other| {
             one.result.cpu_us_rounds.partial_cmp(&other.result.cpu_us_rounds).unwrap_or(Ordering::Equal)
@@ -204,7 +203,7 @@ impl Meta {
 }
 
 impl SamplingRecord {
-    /// What the stacks say of themselves.
+    /// Computes the sample count and the shares from `stacks`.
     pub fn new(sampler: &str, note: Option<String>, hz: u32, stacks: &Stacks) -> Self {
         Self {
             sampler: sampler.to_owned(),
@@ -221,7 +220,7 @@ impl SamplingRecord {
 }
 
 impl MachineRecord {
-    /// This machine; unknown is what the system does not tell.
+    /// Describes this machine.
     pub fn here() -> Self {
         Self {
             processor: machine::cpu_model().unwrap_or("unknown".to_owned()),
@@ -236,7 +235,7 @@ impl Meta {
     /// Reads a folder's record.
     ///
     /// # Errors
-    /// One sentence that names the file and what is wrong.
+    /// `meta.json` is unreadable or invalid.
     pub fn read(folder: &Path) -> Result<Self> {
         let path = folder.join(META_FILE);
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -252,7 +251,7 @@ pub fn commit() -> String {
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else { return "unknown".into() };
-    // What this program writes itself is no change of what it measures.
+    // Changes in `flamegraphs` are this program's own output, and do not make the build dirty.
     let changed = git(&["status", "--porcelain", "--untracked-files=no", "--", ".", ":!flamegraphs"]);
     if changed.is_some_and(|lines| lines.is_empty()) { commit } else { format!("{commit}-dirty") }
 }

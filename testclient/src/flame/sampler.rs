@@ -1,11 +1,10 @@
 //! Taking samples of the nodes: with `perf`, which sees the kernel too, or with the nodes' own profiler.
 //!
-//! `perf record` samples the whole machine by a timer and walks frame pointers, which violet is built with; what is not
-//! of the nodes is left out afterwards. (Told to follow single processes, it does its work at every switch between
-//! threads, which made nodes 30 % slower here; this way it costs nothing that can be measured.) What the compiler has
-//! inlined is found in the binary's debug information. Where `perf` is missing or may not do that, every node is asked
-//! for its own profile (`/profile` of its admin server), which shows no kernel frames: a system call is one frame of
-//! the C library.
+//! `perf record` samples the whole machine on a timer and walks frame pointers, which Violet is built with. Samples of
+//! other processes are dropped afterwards. (Per-process recording does work at every context switch, which slowed nodes
+//! by 30 %; system-wide recording has no measurable cost.) Inlined functions come from the binary's debug information.
+//! If `perf` is missing or not permitted, each node profiles itself (`/profile` of its admin server). That shows no
+//! kernel frames: a system call is one libc frame.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -33,10 +32,10 @@ pub enum Sampler {
 }
 
 impl Sampler {
-    /// Settles what `Auto` means here; the sentence says why it is not perf.
+    /// Resolves `Auto` to an available sampler. After a fallback, also returns why perf is unavailable.
     ///
     /// # Errors
-    /// A sentence, when perf was demanded and cannot be had.
+    /// perf was requested explicitly and is unavailable.
     pub fn settle(self) -> Result<(Self, Option<String>)> {
         match (self, perf_obstacle()) {
             (Self::Pprof, _) => Ok((Self::Pprof, None)),
@@ -46,7 +45,7 @@ impl Sampler {
         }
     }
 
-    /// For records.
+    /// The sampler's name in `meta.json`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -85,23 +84,23 @@ fn perf_obstacle() -> Option<String> {
 pub struct Target<'a> {
     /// The nodes' processes.
     pub pids: &'a [u32],
-    /// Their admin servers.
+    /// The nodes' admin addresses.
     pub admins: &'a [SocketAddr],
-    /// Their binary.
+    /// The nodes' binary, for symbols.
     pub binary: &'a Path,
     /// Where the sampler's files go.
     pub directory: &'a Path,
-    /// For how long, in whole seconds.
+    /// The sampling duration.
     pub seconds: u64,
     /// Samples per second of processor time.
     pub hz: u32,
 }
 
-/// Takes samples with a settled sampler; blocks as long as that takes. The second step, which reads
-/// them, is left to the caller: it costs processor time that the nodes may need.
+/// Records samples with a resolved sampler, and blocks until done. The caller runs [`Recording::stacks`] later, because
+/// symbolizing takes CPU time that the nodes may need.
 ///
 /// # Errors
-/// One sentence.
+/// perf fails, or a node does not return its profile.
 pub fn record(sampler: Sampler, target: &Target<'_>) -> Result<Recording> {
     match sampler {
         Sampler::Perf | Sampler::Auto => record_with_perf(target).map(Recording::Perf),
@@ -122,14 +121,14 @@ impl Recording {
     /// Reads the samples.
     ///
     /// # Errors
-    /// One sentence.
+    /// The samples cannot be read or symbolized.
     pub fn stacks(self, target: &Target<'_>) -> Result<Stacks> {
         match self {
             Self::Perf(path) => {
                 let arguments = ["script", "-F", "comm,pid,ip,sym,dso", "--no-inline", "-i"];
                 let output = Command::new("perf").args(arguments).arg(&path).output();
                 let text = text_of("perf script", output)?;
-                // It is large, and everything in it is in the stacks.
+                // `perf.data` is large and no longer needed.
                 let _ = std::fs::remove_file(path);
                 let binary = std::fs::canonicalize(target.binary)
                     .with_context(|| format!("cannot find {}", target.binary.display()))?;
@@ -169,7 +168,7 @@ struct Script<'a> {
     binary: &'a Path,
     loader: Loader,
     code: CodeSegment,
-    /// Names at an address of the binary, outermost first; most addresses come often.
+    /// A cache of the frame names at each address of the binary, outermost first. Most addresses recur often.
     known: HashMap<u64, Vec<String>>,
 }
 
@@ -210,7 +209,7 @@ impl<'a> Script<'a> {
         if object.starts_with("[kernel") || object.starts_with("[guest.kernel") {
             stack.extend(names::shorten_kernel(name));
         } else if Path::new(object) == self.binary {
-            // All but the innermost address are where the call returns to, behind the call itself.
+            // All but the innermost address are return addresses, so subtract 1 to land in the call instruction.
             let offset = u64::from_str_radix(address, 16).unwrap_or(0);
             let probe = self.code.address_at(if is_innermost { offset } else { offset.saturating_sub(1) });
             stack.extend(self.names_at(probe, name).iter().rev().cloned());
@@ -231,8 +230,7 @@ impl<'a> Script<'a> {
     }
 }
 
-/// How the part of a file that holds its code is placed in memory: perf names places by where they are
-/// in the file, debug information by their address.
+/// Maps file offsets in the binary's code segment, which perf reports, to the addresses that debug information uses.
 #[derive(Clone, Copy, Debug)]
 struct CodeSegment {
     address: u64,
@@ -272,7 +270,7 @@ fn inlined_names(loader: &Loader, address: u64) -> Option<Vec<String>> {
         found.push(name.unwrap_or_else(|| UNKNOWN.to_owned()));
     }
     found.reverse();
-    // Assembly has lines but no functions; its symbol says more.
+    // Assembly code has line information but no function names, so the caller falls back to its symbol.
     if found == [UNKNOWN] { None } else { Some(found) }
 }
 

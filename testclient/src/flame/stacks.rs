@@ -14,7 +14,7 @@ use super::names::UNKNOWN;
 
 /// Subtrees with fewer samples than one in this many are cut off.
 const SHARE_MIN_INVERSE: u64 = 400;
-/// Longest file of stacks.
+/// The size limit of a profile file.
 pub const BYTES_MAX: usize = 1 << 30;
 
 /// Samples by stack.
@@ -42,7 +42,7 @@ impl Stacks {
     /// Reads a file.
     ///
     /// # Errors
-    /// One sentence that names the file and what is wrong.
+    /// The file is unreadable, too large or invalid.
     pub fn read(path: &Path) -> Result<Self> {
         let text = text::read(path, BYTES_MAX).map_err(|why| anyhow!("cannot read {why}"))?;
         Self::parse(&text).with_context(|| path.display().to_string())
@@ -51,7 +51,7 @@ impl Stacks {
     /// Reads folded lines.
     ///
     /// # Errors
-    /// A sentence that names the line.
+    /// A line is malformed, or there are no stacks.
     pub fn parse(text: &str) -> Result<Self> {
         let mut stacks = Self::default();
         for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
@@ -82,12 +82,12 @@ impl Stacks {
         self.counts.iter().map(|(stack, samples)| (stack.split(';').collect(), *samples))
     }
 
-    /// All samples.
+    /// The total number of samples.
     pub fn samples(&self) -> u64 {
         self.counts.values().sum()
     }
 
-    /// Share of the samples for which something holds.
+    /// The fraction of samples whose stack satisfies the predicate.
     pub fn share(&self, is_so: impl Fn(&[&str]) -> bool) -> f64 {
         let found: u64 = self.iter().filter(|(frames, _)| is_so(frames)).map(|(_, samples)| samples).sum();
         found as f64 / self.samples().max(1) as f64
@@ -98,7 +98,7 @@ impl Stacks {
         self.share(|frames| frames.iter().any(|frame| frame.starts_with(UNKNOWN)))
     }
 
-    /// Samples by frame: with all that it calls, and alone.
+    /// The inclusive and self sample counts of each frame.
     pub fn by_frame(&self) -> HashMap<&str, Weight> {
         let mut weights: HashMap<&str, Weight> = HashMap::new();
         for (frames, samples) in self.iter() {
@@ -118,7 +118,8 @@ impl Stacks {
         self.samples().div_ceil(SHARE_MIN_INVERSE)
     }
 
-    /// The same without what is too small to see.
+    /// A copy without subtrees below [`Self::kept_samples_min`]. Their samples go to the deepest caller that is kept,
+    /// if any.
     pub fn pruned(&self) -> Self {
         let least = self.kept_samples_min();
         let mut subtrees: HashMap<&str, u64> = HashMap::new();
@@ -147,9 +148,9 @@ impl Stacks {
 /// Samples of a frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weight {
-    /// In it or in what it calls.
+    /// Inclusive samples: in the frame or its callees.
     pub with_callees: u64,
-    /// In itself.
+    /// Self samples: in the frame itself.
     pub alone: u64,
 }
 

@@ -11,9 +11,9 @@ struct Frame {
     name: String,
     start: u64,
     end: u64,
-    /// Callers are drawn lower, so theirs is larger.
+    /// The SVG y coordinate. Callers are drawn lower, so theirs is larger.
     y: u64,
-    /// Its samples that no callee has.
+    /// The frame's self samples, once its callees have been subtracted.
     own: u64,
 }
 

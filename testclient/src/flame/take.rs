@@ -26,19 +26,19 @@ use crate::servers::own::{Home, OwnCluster};
 use violet_measure::load::steady::Steady;
 use violet_measure::load::{Ask, Call, IdKind, Signals};
 
-/// From a node's UDP port to the TCP port of its admin server.
+/// A node's admin TCP port is its UDP port plus this.
 const ADMIN_PORT_OFFSET: u16 = 500;
 const VALUE_BYTES: usize = 100;
-/// Clients that store the keys in the beginning.
+/// The concurrent clients of the preload.
 const STORING_CLIENTS: usize = 32;
-/// Waits of each attempt to store one.
+/// The timeout of each attempt of a preload PUT.
 const STORING_WAITS: [Duration; 10] = [Duration::from_millis(500); 10];
-/// Most unknown frames that a graph may have.
+/// The tolerated fraction of samples with an unknown frame.
 pub const UNKNOWN_SHARE_MAX: f64 = 0.02;
-/// A run that does not reach its rate, or whose generator was late, is made again: mostly something
-/// else was using the machine.
+/// The attempts per round. A run that misses its rate or whose generator was late is repeated, because the usual cause
+/// is other load on the machine.
 const TRIES_MAX: usize = 2;
-/// A generator that is later than this limits what it measures.
+/// If the generator's p99 send delay exceeds this, the run's latencies are unreliable.
 const LATE_MS_MAX: f64 = 5.0;
 
 /// How profiles are taken, whatever of.
@@ -105,16 +105,16 @@ pub struct TakeArguments {
 /// A profile, not yet written.
 #[derive(Debug)]
 pub struct Profile {
-    /// All about it.
+    /// The setup and measurements.
     pub meta: Meta,
     /// Every sample.
     pub stacks: Stacks,
 }
 
-/// Takes what was asked for.
+/// Runs `flame take` for an episode or a single configuration.
 ///
 /// # Errors
-/// One sentence.
+/// The arguments are invalid, or a profile cannot be recorded or written.
 pub fn run(arguments: &TakeArguments) -> Result<bool> {
     let config = match (&arguments.episode, &arguments.config) {
         (Some(wanted), None) => {
@@ -142,7 +142,7 @@ pub fn run(arguments: &TakeArguments) -> Result<bool> {
 /// Takes both sides of an episode and compares them.
 ///
 /// # Errors
-/// One sentence.
+/// A profile cannot be recorded or written.
 pub fn take_episode(number: usize, episode: &Episode, how: &HowArguments, out: &Path) -> Result<()> {
     println!("episode {number}, {}: {}", episode.name, episode.title);
     let folder = |what| episodes::folder(number, episode, what);
@@ -151,7 +151,7 @@ pub fn take_episode(number: usize, episode: &Episode, how: &HowArguments, out: &
         for (what, side, rounds) in &mut sides {
             rounds.push(take(&folder(what), episode, *side, how)?);
         }
-        // What gets slower with time must not always hit the same side.
+        // Alternate the order, so that drift does not always penalize the same side.
         sides.reverse();
     }
     for (_, _, rounds) in sides {
@@ -161,10 +161,10 @@ pub fn take_episode(number: usize, episode: &Episode, how: &HowArguments, out: &
     Ok(())
 }
 
-/// Takes one profile, of a few tries the first that went well, or else the last.
+/// Records one round in up to [`TRIES_MAX`] attempts. Returns the first undisturbed one, or else the last.
 ///
 /// # Errors
-/// One sentence.
+/// The cluster, the load or the sampler fails.
 pub fn take(name: &str, episode: &Episode, side: Side, how: &HowArguments) -> Result<Profile> {
     let (sampler, note) = how.sampler.settle()?;
     if let Some(note) = &note {
@@ -184,10 +184,10 @@ pub fn take(name: &str, episode: &Episode, side: Side, how: &HowArguments) -> Re
     }
 }
 
-/// Takes one profile, however it goes.
+/// Records one round in a single attempt, even if the offered rate is not reached.
 ///
 /// # Errors
-/// One sentence.
+/// The cluster, the load or the sampler fails.
 pub fn try_to_take(
     name: &str,
     episode: &Episode,
@@ -380,7 +380,7 @@ fn print_result(meta: &Meta) {
 }
 
 impl Profile {
-    /// Puts rounds together; there is at least one.
+    /// Merges the profiles of one or more rounds.
     fn of_rounds(rounds: Vec<Self>) -> Self {
         let mut stacks = Stacks::default();
         let metas = rounds.into_iter().map(|round| {
@@ -394,7 +394,7 @@ impl Profile {
     /// Writes the folder.
     ///
     /// # Errors
-    /// One sentence.
+    /// A file cannot be rendered or written.
     pub fn write(&self, out: &Path) -> Result<()> {
         let folder = out.join(&self.meta.name);
         let cannot = || format!("cannot write {}", folder.display());
