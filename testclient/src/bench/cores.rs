@@ -1,12 +1,11 @@
-//! `bench --cores`: what more workers and more clients bring to one node on this machine, and what they cost.
+//! `bench --cores`: how one node's throughput and CPU cost scale with workers and clients on this machine.
 //!
-//! A node for each number of workers runs all the time; they are asked one after the other, in an order that turns with the
-//! round. The clients have a thread for every second processor, each its share of them. A client has one request under way,
-//! by a socket of its own, so the number of clients is also that of flows. Deliberately not here: a judgement. On a machine
-//! whose processors are all busy the clients are the limit, and the table shows that, too (`node`, the processors that the
-//! node used).
+//! One node per worker count runs throughout. They are loaded in turn, in an order that rotates with the round. The
+//! clients are spread over one thread per two CPUs. Each has its own socket and one request in flight, so there is one
+//! flow per client. There is deliberately no verdict: when all CPUs are busy, the clients are the limit. The table's
+//! `node` column, the cores that the node used, shows this.
 //!
-//! The listener is one thread, so a node of whose CPU time it takes the share s can use at most 1/s cores under that load.
+//! The listener is one thread. If it takes the fraction s of a node's CPU time, the node can use at most 1/s cores.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -32,15 +31,15 @@ use crate::interrupt::Stop;
 use crate::report::{Preamble, Progress};
 use crate::servers::own::{Home, OwnCluster};
 
-/// Clients of the cells.
+/// The client counts that are measured.
 const CLIENTS: [usize; 4] = [1, 8, 64, 512];
-/// More workers are not tried.
+/// The largest worker count that is measured.
 const WORKERS_MAX: usize = 64;
-/// The most that a node takes by itself.
+/// The cap on a node's default worker count.
 const DEFAULT_WORKERS_MAX: usize = 15;
-/// This many are tried on any machine, because the listener of a smaller pool executes requests itself.
+/// This worker count is measured on any machine, because the listener of a smaller pool executes requests itself.
 const POOL_WORKERS: usize = 4;
-/// Rounds and samples when nothing else is said.
+/// The default number of rounds and length of a sample, without and with `--quick`.
 const ROUNDS: u32 = 7;
 const ROUNDS_QUICK: u32 = 3;
 const SAMPLE: Duration = Duration::from_millis(1_000);
@@ -64,7 +63,7 @@ struct Costs {
 }
 
 impl Costs {
-    /// From the CPU nanoseconds of the node and of its listener within this time.
+    /// Computes the costs from the CPU nanoseconds that the node and its listener used during `elapsed`.
     fn new(node: u64, listener: u64, elapsed: Duration) -> Self {
         let listener_share = (listener.max(1) as f64 / node.max(1) as f64).min(1.0);
         Self {
@@ -83,7 +82,7 @@ fn cpu_nanos(pid: u32) -> (u64, u64) {
     })
 }
 
-/// Everything that was found.
+/// The complete result, as written to JSON.
 #[derive(Serialize)]
 struct Record {
     preamble: Preamble,
@@ -94,7 +93,7 @@ struct Record {
     samples: Vec<Sample>,
 }
 
-/// The numbers of workers that are worth a look: powers of two, and what a node takes by itself.
+/// The worker counts to measure: powers of two, and the node's default on this machine.
 fn worker_counts(processors: usize) -> Vec<usize> {
     let own = processors.saturating_sub(1).clamp(1, DEFAULT_WORKERS_MAX);
     let powers = (0..)
@@ -103,10 +102,10 @@ fn worker_counts(processors: usize) -> Vec<usize> {
     powers.chain([own]).collect::<BTreeSet<usize>>().into_iter().collect()
 }
 
-/// Measures. True when nothing was answered wrongly.
+/// Runs `bench --cores`. Returns whether no reply was wrong.
 ///
 /// # Errors
-/// One sentence about what is wrong with the command line, or keeps a node from being measured.
+/// The arguments are invalid, or a node cannot be measured.
 pub fn run(arguments: &BenchArguments) -> Result<bool> {
     if let Some(setting) = arguments.settings.iter().find(|setting| setting.starts_with("workers=")) {
         bail!("--set {setting} conflicts with --cores, which varies the worker count; remove one of them");
@@ -164,7 +163,7 @@ fn start(arguments: &BenchArguments, workers: &[usize], progress: &mut Progress)
 
 struct Bench {
     seed: u64,
-    /// Of the clients.
+    /// The number of client threads.
     threads: usize,
     /// The number of loads so far.
     loads: u32,
@@ -198,7 +197,7 @@ impl Bench {
         let (tallies, costs) = thread::scope(|scope| {
             let started: Vec<_> =
                 shares.into_iter().map(|clients| scope.spawn(move || run(clients))).collect();
-            // What the node uses while the clients count, and neither before nor after.
+            // Count the node's CPU time only during the clients' measurement window.
             let used = || pids.first().copied().map(cpu_nanos).unwrap_or_default();
             thread::sleep(WARM_UP);
             let (begun, before) = (Instant::now(), used());

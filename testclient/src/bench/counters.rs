@@ -1,4 +1,4 @@
-//! What processes have used so far, as the kernel counts it.
+//! Kernel counters of server processes and their network: CPU time, context switches, packets and system calls.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::machine::{self, snmp_counter};
 /// Counts at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Processor time of the processes.
+    /// The total CPU time of the processes.
     pub processor_nanos: u64,
-    /// Switches between their threads and others.
+    /// The context switches of the processes' threads.
     pub switches: u64,
     /// The packets sent on the loopback interface of this thread's network namespace. A GSO or TSO burst is one.
     pub packets: u64,
@@ -21,7 +21,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Reads them.
+    /// Reads the current counters for `pids`.
     pub fn look(pids: &[u32]) -> Self {
         let tables = machine::read("/proc/thread-self/net/snmp");
         Self {
@@ -32,7 +32,7 @@ impl Counters {
         }
     }
 
-    /// What has come since.
+    /// The increase of each counter since `before`.
     pub fn since(&self, before: &Self) -> Self {
         Self {
             processor_nanos: self.processor_nanos.saturating_sub(before.processor_nanos),
@@ -52,7 +52,7 @@ fn loopback_packets(devices: &str) -> Option<u64> {
 /// A running count of system calls.
 pub struct Counting(Child);
 
-/// Begins to count the system calls of processes for this long; `None` where `perf` cannot.
+/// Starts `perf stat` to count the system calls of `pids` for `time`; `None` if perf cannot be started.
 pub fn count_calls(pids: &[u32], time: Duration) -> Option<Counting> {
     let pids = pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let mut perf = Command::new("perf");
@@ -62,7 +62,7 @@ pub fn count_calls(pids: &[u32], time: Duration) -> Option<Counting> {
 }
 
 impl Counting {
-    /// How many there were.
+    /// Waits for perf and returns the number of system calls; `None` if it could not count them.
     pub fn finish(self) -> Option<u64> {
         let output = self.0.wait_with_output().ok()?;
         let text = String::from_utf8_lossy(&output.stderr);

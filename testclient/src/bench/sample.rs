@@ -60,7 +60,7 @@ impl<K, C> Sample<K, C> {
     }
 }
 
-/// An empty table with the shared columns around these.
+/// An empty table with the shared columns, plus a benchmark's own `keys` and `costs` columns.
 pub fn table(keys: &[&str], costs: &[&str], left_columns: usize) -> Table {
     let (rate, replies) =
         (["requests/s", "interval", "CPU µs"], ["p50 µs", "p99 µs", "lost", "wrong", "refused"]);

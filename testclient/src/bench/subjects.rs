@@ -1,4 +1,4 @@
-//! The clusters that are measured: how each is started, and that none outlives this program.
+//! Starts the clusters that are benchmarked, and ensures that none outlives this program.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -16,23 +16,23 @@ use super::turns;
 use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
 
-/// Nodes of Violet, of the relay and of Redis.
+/// The cluster size for Violet, the relay, Redis and Valkey.
 pub const NODES: usize = 15;
-/// Copies of a key that the master does not have itself.
+/// The replicas per Redis master, not counting the master.
 pub const REPLICAS: usize = 2;
-/// From one cluster's first port to the next one's.
+/// The number of consecutive ports reserved for each cluster.
 pub const PORTS: u16 = 40;
 /// Members of etcd.
 const MEMBERS: usize = 3;
 /// How long a cluster may take to be ready.
 const START_MAX: Duration = Duration::from_secs(60);
 const START_LOOK: Duration = Duration::from_millis(100);
-/// Where a disk costs nothing: etcd syncs each write, which the others do not promise.
+/// A tmpfs for etcd's data, because etcd fsyncs each write and the other servers do not.
 const MEMORY: &str = "/dev/shm";
 
 /// A cluster that runs.
 pub struct Running {
-    /// Where its clients ask.
+    /// The addresses to which clients send requests.
     pub servers: Vec<SocketAddr>,
     /// Its processes.
     pub pids: Vec<u32>,
@@ -72,10 +72,10 @@ impl From<OwnCluster> for Running {
     }
 }
 
-/// What keeps it running.
+/// Owns a cluster's processes.
 enum Processes {
     Own(OwnCluster),
-    /// With the test whether a server is ready after a suspension.
+    /// Servers other than Violet, with a function that tests whether one is ready after a pause.
     Others(Children, fn(&SocketAddr) -> bool),
 }
 
@@ -113,10 +113,10 @@ fn ports(first: u16, count: usize) -> Vec<SocketAddr> {
     (first..).take(count).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect()
 }
 
-/// Violet on its defaults, except that a cluster gets the timeouts for taking turns.
+/// Starts Violet nodes with `settings`. A cluster also gets long failure timeouts, because it is paused between turns.
 ///
 /// # Errors
-/// One sentence.
+/// If the nodes do not start.
 pub fn violet(
     violet: &Path,
     settings: &[String],
@@ -155,10 +155,10 @@ pub fn tcp_server(name: &str, command: Command, directory: &Path, port: u16) -> 
     Ok(running(servers, children, |_| true))
 }
 
-/// The bare relay.
+/// Starts [`NODES`] processes of the bare relay.
 ///
 /// # Errors
-/// One sentence.
+/// If the processes do not start.
 pub fn relay(directory: &Path, port: u16) -> Result<Running> {
     let own = std::env::current_exe().context("cannot locate this executable")?;
     let command = |node: usize| {
@@ -168,7 +168,7 @@ pub fn relay(directory: &Path, port: u16) -> Result<Running> {
     };
     let servers = ports(port, NODES);
     let mut children = start((0..NODES).map(command).collect(), directory, "relay")?;
-    // A port that is taken has its node.
+    // A relay is ready once its port is bound.
     await_ready(&mut children, "relay", || servers.iter().all(|server| UdpSocket::bind(server).is_err()))?;
     Ok(running(servers, children, |_| true))
 }
@@ -241,7 +241,7 @@ fn form_cluster(children: &mut Children, name: &str, nodes: &[SocketAddr], maste
     await_ready(children, name, || nodes.iter().all(|&node| tell(node, "CLUSTER INFO").is_ok_and(is_ready)))
 }
 
-/// Gives Redis a command on a line; its answer without the length.
+/// Sends Redis an inline command, and returns the reply without a bulk string's length prefix.
 fn tell(node: SocketAddr, command: &str) -> Result<String> {
     let exchange = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(node)?;
@@ -263,7 +263,7 @@ fn tell(node: SocketAddr, command: &str) -> Result<String> {
 /// etcd with its data in memory; `None` if it is not installed.
 ///
 /// # Errors
-/// One sentence.
+/// If a port is taken or the members do not start.
 pub fn etcd(directory: &Path, port: u16) -> Result<Option<Running>> {
     let parent = if Path::new(MEMORY).is_dir() { Path::new(MEMORY) } else { directory };
     is_installed("etcd").then(|| etcd_at(parent, directory, port)).transpose()

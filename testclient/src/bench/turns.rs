@@ -3,17 +3,18 @@
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Longer than the other clusters' turns, so that Violet takes a suspension for no fault.
+/// Failure timeouts longer than the other clusters' turns, so that Violet does not treat the pause as a fault.
 const LONG_TIMEOUTS: [&str; 2] = ["suspect-after-ms=30000", "fence-after-ms=25000"];
 
-/// The user's settings for a cluster that takes turns. If they name a failure timeout, they stay as they are.
+/// Adds [`LONG_TIMEOUTS`] to the user's settings, unless they set one of those or there is only one node.
 pub fn with_long_timeouts(settings: &[String], nodes: usize) -> Vec<String> {
     let is_set = |own: &&str| settings.iter().any(|it| it.split('=').next() == own.split('=').next());
     let applies = 1 < nodes && !LONG_TIMEOUTS.iter().any(is_set);
     settings.iter().cloned().chain(LONG_TIMEOUTS.into_iter().filter(|_| applies).map(String::from)).collect()
 }
 
-/// Resumes these child processes, runs `work` once they are ready, and suspends them. A single server is idle enough as it is.
+/// Resumes these child processes, runs `work` once they are ready, and pauses them. A single server is never paused,
+/// because it uses little CPU when idle.
 pub fn take<T>(
     pids: &[u32],
     await_ready: impl FnOnce() -> Result<()>,

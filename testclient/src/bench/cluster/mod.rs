@@ -1,10 +1,9 @@
 //! `bench --cluster`: fifteen nodes of Violet beside a bare relay with the same datagrams, Redis, Valkey and etcd.
 //!
-//! All clusters run at the same time and are measured one after the other, in an order that turns with the round, by the same
-//! clients with the same keys, values and mix ([`load`]). Ratios are taken within a round. Besides
-//! the rate, what a request costs is told: processor time of all processes of a cluster together, which decides where each
-//! node has a machine of its own, packets, system calls and switches. Deliberately not here: one node (`bench`), and clusters
-//! that fail (`endure`).
+//! All clusters exist throughout and are measured in turn, in an order that rotates with the round, by the same clients
+//! with the same keys, values and mix ([`load`]). Ratios are taken within a round. Besides the rate, the report gives
+//! each request's packets, system calls, context switches and CPU time over all of a cluster's processes. That CPU time
+//! is what matters when each node has its own machine. See `bench` for one node, and `endure` for faults.
 
 mod ratios;
 
@@ -29,13 +28,13 @@ use crate::bench::noise::{Noise, quietest};
 use crate::machine::Ticks;
 use crate::report::{Preamble, Progress};
 
-/// Rounds when nothing else is said, and how long a sample is.
+/// The default number of rounds and length of a sample, without and with `--quick`.
 const ROUNDS: u32 = 9;
 const ROUNDS_QUICK: u32 = 3;
 const SAMPLE: Duration = Duration::from_millis(1_000);
 const SAMPLE_QUICK: Duration = Duration::from_millis(400);
 
-/// A way to ask a cluster.
+/// A cluster together with the protocol and routing of its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Subject {
@@ -88,7 +87,7 @@ impl Subject {
 struct Cell {
     name: &'static str,
     clients: usize,
-    /// The first node, where all nodes are equal.
+    /// Whether all requests go to the first node. Such a cell runs only where any node accepts any key.
     asks_first: bool,
 }
 
@@ -118,7 +117,7 @@ struct Costs {
     switches_per_request: f64,
 }
 
-/// System calls of a request, counted apart, because counting costs time.
+/// System calls per request, counted in a separate run because counting slows the servers.
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Calls {
     #[serde(flatten)]
@@ -126,7 +125,7 @@ struct Calls {
     system_calls_per_request: f64,
 }
 
-/// The clusters that are there.
+/// The running clusters. `None` means that the program is not installed.
 struct Clusters {
     violet: Running,
     relay: Running,
@@ -167,7 +166,7 @@ impl Clusters {
         Ok(clusters)
     }
 
-    /// Whether all processes are still there: figures of a cluster without one of its nodes would be another's.
+    /// Fails if any server process has exited, which would invalidate its cluster's figures.
     fn check(&mut self) -> Result<()> {
         let all = [
             Some(&mut self.violet),
@@ -221,7 +220,7 @@ impl Bench {
         filled.context(subject.name())
     }
 
-    /// Loads a cluster; what was counted in this time, and what it cost.
+    /// Warms up and measures one sample. `look` reads the cost counters before and after it.
     fn load<T>(
         &self,
         subject: Subject,
@@ -270,7 +269,7 @@ impl Bench {
     fn calls(&mut self, subject: Subject, cell: Cell) -> Result<Option<Calls>> {
         self.loads += 1;
         let Some(cluster) = self.clusters.of(subject) else { return Ok(None) };
-        // It counts a little longer than requests are: the warm-up and the load are alike.
+        // perf also counts during the warm-up, which has the same load, so the request count is scaled up below.
         let time = WARM_UP + self.sample;
         let counted = cluster.take_turn(|| {
             let Some(counting) = counters::count_calls(&cluster.pids, time) else { return Ok(None) };
@@ -287,7 +286,7 @@ impl Bench {
     }
 }
 
-/// Everything that was found.
+/// The complete result, as written to JSON.
 #[derive(Serialize)]
 struct Record {
     preamble: Preamble,
@@ -307,10 +306,10 @@ struct Record {
     cells: Vec<CellRun>,
 }
 
-/// Measures. True when nothing was answered wrongly.
+/// Runs `bench --cluster`. Returns whether no reply was wrong.
 ///
 /// # Errors
-/// One sentence about what is wrong with the command line, or keeps a cluster from being measured.
+/// The arguments are invalid, or a cluster cannot be measured.
 pub fn run(arguments: &BenchArguments) -> Result<bool> {
     arguments.check_outputs()?;
     let begun = Instant::now();
@@ -370,7 +369,7 @@ impl Record {
         Series::of(&self.samples, |sample| sample.key == Row { subject, cell: cell.name })
     }
 
-    /// The whole page.
+    /// Renders the Markdown report.
     fn page(&self, settings: &str) -> String {
         let machine = &self.machine;
         let mut page = format!(

@@ -23,7 +23,7 @@ const PAIRS: [(Subject, Subject); 7] = [
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct CellRun {
     pub cell: &'static str,
-    /// During the run that counts; `None` if the kernel does not report it.
+    /// The CPU steal during the reported run; `None` if the kernel does not report it.
     pub steal_share: Option<f64>,
     pub runs: usize,
 }

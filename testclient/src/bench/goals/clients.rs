@@ -97,7 +97,7 @@ impl Side {
         Ok(Self { series: peer.name(), load, endpoint, cluster, note: Some(peer.describe()) })
     }
 
-    /// It gets one thread for each CPU of the calling thread.
+    /// Starts memcached with one thread for each CPU that the calling thread may use.
     fn memcached(runner: &Runner<'_>, load: ClientLoad, port: u16) -> Result<Self> {
         if !is_installed(MEMCACHED) {
             return Err(skip("memcached is not installed"));

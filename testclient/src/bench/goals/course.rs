@@ -60,7 +60,7 @@ pub fn measure(runner: &Runner<'_>, course: Course) -> Measured {
     Ok((samples, Vec::from_iter(notes.into_iter().flatten()).join("; ")))
 }
 
-/// Moves this thread to the client's place.
+/// Creates the emulated course network, and moves this thread into the client's namespace.
 fn open_network(seed: u64, loss: Loss) -> Result<Session> {
     resources::keep_private().context("cannot set up a mount namespace")?;
     let wishes = Wishes { nodes: Some(NODES), sites: Vec::new(), seed: Some(seed) };

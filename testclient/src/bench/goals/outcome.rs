@@ -33,7 +33,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Ignores the results of division by zero.
+    /// Summarizes the finite figures, which excludes results of division by zero; `None` if there are none.
     pub fn of(figures: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut sorted: Vec<f64> = figures.into_iter().filter(|figure| figure.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
@@ -68,7 +68,7 @@ pub struct Outcome {
     pub baseline: Option<&'static str>,
     /// Violet relative to each other series.
     pub ratios: BTreeMap<&'static str, Summary>,
-    /// Only in the steady rows.
+    /// The seconds without a successful reply. Only the steady rows have it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds_without_service: Option<usize>,
     pub verdict: Verdict,
@@ -223,7 +223,7 @@ fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<
     }
 }
 
-/// What invalidates the figure.
+/// The problems that fail a row: wrong replies, IP fragments despite an MTU, or no successful request.
 fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
     let mut faults = Vec::new();
     for name in series_names() {
@@ -250,7 +250,7 @@ fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
     faults
 }
 
-/// What qualifies the figure.
+/// Notes that qualify a row's figure, such as refused requests or a missing peer.
 fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     let mut notes = Vec::new();
     let rounds = series(samples, VIOLET).zip(series(samples, PEAK));

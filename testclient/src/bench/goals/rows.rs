@@ -59,7 +59,7 @@ pub enum Method {
     Strict(Strict),
     Steady(Steady),
     Clients(ClientLoad, Baseline),
-    /// On so many nodes.
+    /// A large-cluster row, with its node count.
     Scale(usize, Scale),
     Course(Course),
 }
@@ -91,7 +91,7 @@ pub enum Loss {
 pub enum Scale {
     Overload,
     Goodput,
-    /// Of so many nodes.
+    /// Kills the given number of nodes.
     Crash(usize),
     Pause,
     Start,
@@ -150,7 +150,7 @@ pub enum Storage {
     ColdLatency,
     SyncLatency,
     Amplification(KeyOrder),
-    /// Of a node with this setting.
+    /// The peak RSS of a node with the given setting.
     PeakRss(&'static str),
 }
 

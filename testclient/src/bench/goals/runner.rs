@@ -27,9 +27,9 @@ use violet_measure::load::IdKind;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MEMORY_KEYS: u32 = 500_000;
-/// RSS hardly varies, and each round needs new servers.
+/// The round limit of the memory row: RSS hardly varies, and each round needs new servers.
 const MEMORY_ROUNDS_MAX: u32 = 3;
-/// Rounds that start a cluster or overload one are long, so there are few.
+/// The round limit of rows that start or overload a cluster in each round, which takes long.
 pub const LONG_ROUNDS_MAX: u32 = 3;
 pub const SESSIONS: Protocol = Protocol::Violet(Format::Raw, IdKind::Session);
 
@@ -72,7 +72,7 @@ impl<'a> Runner<'a> {
         })
     }
 
-    /// An error fails only this row.
+    /// Measures one row. An error fails only this row.
     pub fn measure(&self, row: Row) -> Outcome {
         let samples = match row.method {
             Method::LoadCommand => self.load_command(),

@@ -29,7 +29,7 @@ pub const DEFAULT_MODE: &str = "default mode";
 pub const BEST_CASE: &str = "violet best case";
 /// The binary of `--other` in the course rows.
 pub const OTHER: &str = "violet other";
-/// The same in the scale rows.
+/// The binary of `--other` in the scale rows, which is release 0.2.0.
 pub const RELEASE: &str = "violet 7f48d71";
 /// The peer of the `strict-etcd` row.
 pub const ETCD: &str = "etcd";
@@ -74,7 +74,7 @@ pub fn take(
     take_while(series, stream, pids, (warm_up, interval), |taken| Ok(taken < count))
 }
 
-/// The same while `needs_more` says so. It gets the number of samples so far.
+/// Warms up, then samples intervals while `needs_more` returns true for the number of samples so far.
 pub fn take_while(
     series: &'static str,
     stream: &mut dyn Stream,

@@ -30,9 +30,9 @@ const COURSE: Protocol = Protocol::Violet(Format::Raw, IdKind::Course);
 const SECOND: Duration = Duration::from_secs(1);
 /// The first timeout of the 2016 graders.
 const TIMELY: Duration = Duration::from_millis(600);
-/// One period of the members' comparisons.
+/// The measurement window: one period of the members' anti-entropy comparisons.
 const PERIOD: Duration = Duration::from_secs(10);
-/// The writes per second during a fault, and those of them that succeed in a second that is not degraded.
+/// The offered writes per second during a fault. A second with fewer than [`SERVED_MIN`] replies is degraded.
 const WRITE_RATE: u32 = 200;
 const SERVED_MIN: u64 = 160;
 const FAULT_SECONDS: u32 = 30;

@@ -22,14 +22,14 @@ use crate::servers::own::{Home, OwnCluster};
 const CONNECTIONS: usize = 12;
 const DEPTH: usize = 32;
 const HOT_KEYS: u32 = 3_000;
-/// So many that nearly all items expire before they are overwritten.
+/// The key count of the TTL row: large enough that nearly all items expire before they are overwritten.
 const EXPIRING_KEYS: u32 = 10_000_000;
 const FILL_SHARE: f64 = 0.9;
 const FILL_VALUE_BYTES: usize = 1_000;
-/// More than such a record takes, so that the fill approaches its share from below.
+/// An overestimate of the memory per fill record, so that the fill approaches [`FILL_SHARE`] from below.
 const FILL_RECORD_BYTES: f64 = 1_250.0;
 const FILL_ROUNDS_MAX: u64 = 30;
-/// A row with a log runs until each node has compacted all of it this often, and fails if that takes longer.
+/// A row with a log runs until each node has fully compacted it this many times, and fails after [`SECONDS_MAX`].
 const COMPACTIONS: u64 = 2;
 const SECONDS_MAX: u32 = 900;
 

@@ -23,7 +23,7 @@ use crate::servers::scratch::Scratch;
 use violet_measure::load::IdKind;
 
 pub const STRICT: &str = "consistency=strict";
-/// As in `bench --cluster`. etcd takes about a second to store them.
+/// The key count, as in `bench --cluster`. etcd takes about a second to store this many.
 const KEYS: u32 = 10_000;
 /// The requests in flight that are tried against etcd. Each of Violet's needs a socket, and the usual limit is 1,024.
 const VIOLET_CLIENTS: [usize; 3] = [64, 256, 768];
@@ -96,7 +96,7 @@ fn workload(runner: &Runner<'_>, clients: usize, depth: usize) -> Workload {
 }
 
 impl Subject {
-    /// Starts and preloads a cluster. Those that run at the same time need different indices.
+    /// Starts and preloads a cluster. Clusters that run at the same time need different values of `index`.
     fn violet(
         runner: &Runner<'_>,
         series: &'static str,

@@ -25,7 +25,7 @@ const DATA_MIB: u64 = 256;
 const WARM_UP_WRAPS: u32 = 3;
 /// Each sample is a whole wrap, because the share of live records varies along the log.
 const MEASURED_WRAPS: u32 = 3;
-/// A log that grows without compacting never wraps.
+/// The timeout of one wrap, because a log that grows without compacting never wraps.
 const WRAP_TIME_MAX: Duration = Duration::from_secs(60);
 /// The interval between progress checks.
 const STEP: Duration = Duration::from_millis(50);

@@ -20,9 +20,9 @@ use super::{Measured, Node, RECORD_BYTES, VALUE_BYTES, evict, io_counter, skip, 
 use crate::servers::scratch::Scratch;
 use crate::values::Random;
 
-/// Operations behind each median.
+/// The number of latencies from which each median is taken.
 const OPERATIONS: usize = 500;
-/// Draws per counted operation, at most.
+/// A median may take up to this many times [`OPERATIONS`] attempts, because some are discarded.
 const TRIES_MAX: usize = 10;
 const COLD_SETTINGS: [&str; 2] = ["values=disk", "memory-mib=64"];
 const COLD_DATA_MIB: u64 = 256;
