@@ -1,4 +1,4 @@
-//! The command line: which commands there are. Their flags stand with them.
+//! The subcommands of the command line. Their flags are defined in their own modules and in `settings`.
 
 use clap::{Parser, Subcommand};
 use violet_cli_support::manual::Print;

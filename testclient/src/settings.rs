@@ -102,18 +102,17 @@ pub struct CheckArguments {
 }
 
 impl CommonArguments {
-    /// The servers that were named.
+    /// Resolves the server list of `--servers` or `VIOLET_SERVERS`.
     ///
     /// # Errors
-    /// One sentence that says what is wrong and where.
+    /// The list is missing or invalid, or names a server twice.
     pub fn servers(&self) -> Result<Vec<SocketAddr>> {
         let text = self.servers.as_deref().context("specify the servers with --servers or VIOLET_SERVERS")?;
         parse_servers(text)
     }
 }
 
-/// Reads a server list, each server once: a server that is named twice would be asked, wiped and
-/// counted twice.
+/// Reads a server list and rejects duplicates, which would be queried, wiped and counted twice.
 pub fn parse_servers(text: &str) -> Result<Vec<SocketAddr>> {
     // The message already includes its cause.
     let servers::Found { servers, unknown } = servers::find(text).map_err(|error| anyhow!("{error}"))?;
