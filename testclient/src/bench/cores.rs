@@ -128,7 +128,7 @@ pub fn run(arguments: &BenchArguments) -> Result<bool> {
     let samples = interleave(rounds, &mut groups, |&mut (index, row), round| {
         progress.show(&format!("round {round}/{rounds}: {} clients, {} workers", row.clients, row.workers));
         let taken = bench.sample(&nodes[index], row, round, sample)?;
-        match nodes[index].nodes.dead_by_themselves().pop() {
+        match nodes[index].nodes.unexpected_exits().pop() {
             Some(why) => bail!("{} workers: {why}", row.workers),
             None => Ok([taken]),
         }

@@ -26,7 +26,7 @@ pub const PORTS: u16 = 40;
 const MEMBERS: usize = 3;
 /// How long a cluster may take to be ready.
 const START_MAX: Duration = Duration::from_secs(60);
-const START_LOOK: Duration = Duration::from_millis(100);
+const START_POLL: Duration = Duration::from_millis(100);
 /// A tmpfs for etcd's data, because etcd fsyncs each write and the other servers do not.
 const MEMORY: &str = "/dev/shm";
 
@@ -48,7 +48,7 @@ impl Running {
                 let since = Instant::now();
                 while !self.servers.iter().all(is_ready) {
                     ensure!(since.elapsed() <= START_MAX, "it has taken over {} s", START_MAX.as_secs());
-                    std::thread::sleep(START_LOOK);
+                    std::thread::sleep(START_POLL);
                 }
                 Ok(())
             }
@@ -59,7 +59,7 @@ impl Running {
     /// Fails if one of its processes has exited.
     pub fn check(&mut self) -> Result<()> {
         let loss = match &mut self.processes {
-            Processes::Own(cluster) => cluster.nodes.dead_by_themselves().pop(),
+            Processes::Own(cluster) => cluster.nodes.unexpected_exits().pop(),
             Processes::Others(children, _) => loss(children),
         };
         loss.map_or(Ok(()), |loss| Err(anyhow!(loss)))
@@ -100,7 +100,7 @@ fn await_ready(children: &mut Children, name: &str, mut is_ready: impl FnMut() -
             bail!("{name} did not start: {why}");
         }
         ensure!(since.elapsed() <= START_MAX, "{name} is not ready after {} s", START_MAX.as_secs());
-        std::thread::sleep(START_LOOK);
+        std::thread::sleep(START_POLL);
     }
     Ok(())
 }

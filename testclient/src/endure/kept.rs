@@ -40,7 +40,7 @@ pub(super) fn directory_of(trial: &Trial, node: usize) -> PathBuf {
 pub fn restart_full(trial: &mut Trial) -> StageResult {
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
     give_directories(trial, &everyone)?;
-    end_all_again_and_again(trial, &everyone, Some(WRITTEN_WITHIN), |_, _| Ok(()), &[]).map(drop)
+    kill_and_restart_rounds(trial, &everyone, Some(WRITTEN_WITHIN), |_, _| Ok(()), &[]).map(drop)
 }
 
 /// Like [`restart_full`], and each disk may also lose what was not fsynced.
@@ -67,7 +67,7 @@ pub(super) fn cut_power(trial: &mut Trial, grace: Option<Duration>, prepare: Pre
         trial.nodes.set_environment(node, machine.environment());
         machines.push(machine);
     }
-    let pages = end_all_again_and_again(trial, &everyone, grace, prepare, &machines)?;
+    let pages = kill_and_restart_rounds(trial, &everyone, grace, prepare, &machines)?;
     trial.figure("pages that were not safe", pages as f64, "pages");
     trial.claim(0 < pages, || "no power cut hit an unsynced page, so the scenario tested nothing".to_owned());
     Ok(())
@@ -75,7 +75,7 @@ pub(super) fn cut_power(trial: &mut Trial, grace: Option<Duration>, prepare: Pre
 
 /// In each round, kills all nodes under load, emulates a power cut on any `machines`, restarts and verifies. Returns
 /// the number of unsynced pages that the cuts hit.
-fn end_all_again_and_again(
+fn kill_and_restart_rounds(
     trial: &mut Trial,
     everyone: &[usize],
     grace: Option<Duration>,
@@ -136,8 +136,8 @@ pub fn old_copy(trial: &mut Trial) -> StageResult {
         trial.await_healed(&format!("{when}, copied"), &everyone);
         let busy = trial.busy();
         let removed = (0..busy).filter(|number| number % 2 == 0);
-        trial.settle_all(&everyone, OperationKind::Put, 0..busy)?;
-        trial.settle_all(&everyone, OperationKind::Remove, removed)?;
+        trial.write_until_acknowledged(&everyone, OperationKind::Put, 0..busy)?;
+        trial.write_until_acknowledged(&everyone, OperationKind::Remove, removed)?;
         end(trial, node)?;
         copy_directory(&copy, &directories[node])?;
         let since = Instant::now();

@@ -76,5 +76,5 @@ fn stop_for_a_while(
 
 fn write_all(trial: &mut Trial, via: &[usize]) -> Result<(), Finding> {
     let count = trial.judge.keys.count;
-    trial.settle_all(via, OperationKind::Put, 0..count)
+    trial.write_until_acknowledged(via, OperationKind::Put, 0..count)
 }

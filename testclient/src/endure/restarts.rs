@@ -152,7 +152,7 @@ pub fn mass_restart(trial: &mut Trial) -> StageResult {
         slowest_counts = slowest_counts.max(since.elapsed());
         trial.sweep(&when, &everyone, since, Tolerance::None)?;
         let removed = (0..trial.busy()).filter(|number| number % 3 == 0);
-        trial.settle_all(&everyone, OperationKind::Remove, removed)?;
+        trial.write_until_acknowledged(&everyone, OperationKind::Remove, removed)?;
         trial.check_processes();
     }
     trial.figure("slowest: counts right after", slowest_counts.as_secs_f64(), "s");

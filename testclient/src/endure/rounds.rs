@@ -83,7 +83,7 @@ pub fn round(
     let outcome = forecast.compare(&trial.judge, killed_at, &swept);
     report(trial, when, &forecast, &outcome, alive.len());
     // Rewrite the lost keys, so that the next round has as many to lose.
-    trial.settle_all(survivors, OperationKind::Put, outcome.missing)?;
+    trial.write_until_acknowledged(survivors, OperationKind::Put, outcome.missing)?;
     Ok(since)
 }
 
@@ -169,14 +169,14 @@ fn report(trial: &mut Trial, when: &str, forecast: &Forecast, outcome: &Outcome,
         texts.join("; "),
         100.0 * share,
         forecast.there,
-        100.0 * share_with_all_holders_among(KILLED_PER_ROUND, nodes),
+        100.0 * key_loss_probability(KILLED_PER_ROUND, nodes),
     ));
     trial.remark(format!("{when}: the missing keys are {:?}", outcome.missing));
     trial.claim(share <= LOST_SHARE_MAX, || format!("{when} lost {:.1} % of the keys", 100.0 * share));
 }
 
 /// The probability that all three randomly placed replicas of a key are among `killed` of `nodes` nodes.
-fn share_with_all_holders_among(killed: usize, nodes: usize) -> f64 {
+fn key_loss_probability(killed: usize, nodes: usize) -> f64 {
     let triples = |count: usize| (count * (count - 1) * (count - 2)) as f64;
     triples(killed) / triples(nodes)
 }
@@ -237,8 +237,8 @@ mod tests {
 
     #[test]
     fn the_share_of_lost_triples_is_the_combinatorial_one() {
-        let share = share_with_all_holders_among(5, 20);
+        let share = key_loss_probability(5, 20);
         assert!((share - 10.0 / 1_140.0).abs() < 1e-12);
-        assert!(share_with_all_holders_among(2, 20).abs() < 1e-12);
+        assert!(key_loss_probability(2, 20).abs() < 1e-12);
     }
 }

@@ -37,13 +37,13 @@ const HEALED_MAX_BROKEN: Duration = Duration::from_secs(20);
 /// How long the members may take to find each other at the start.
 const START_MAX: Duration = Duration::from_secs(30);
 /// How often the start-up wait checks whether a node has exited.
-const START_LOOK: Duration = Duration::from_secs(1);
+const START_POLL: Duration = Duration::from_secs(1);
 /// Clients of the ordinary load, and how long each rests between requests.
 const LOAD_CLIENTS: usize = 8;
 const LOAD_REST: Duration = Duration::from_millis(5);
 /// Of the keys that the load does not write, one in this many is removed at the start.
 const REMOVED_ONE_IN: u64 = 5;
-/// The attempts that [`Trial::settle_all`] makes to get each write acknowledged.
+/// The attempts that [`Trial::write_until_acknowledged`] makes to get each write acknowledged.
 const FILL_ROUNDS_MAX: usize = 5;
 
 /// Which wrong reads a sweep tolerates, for faults that exceed the guarantees.
@@ -211,8 +211,8 @@ impl Trial {
             self.nodes.start(node, nodes)?;
         }
         let since = Instant::now();
-        while let Err(why) = self.poller.await_counts(&self.addresses(nodes), START_LOOK) {
-            let dead = self.nodes.dead_by_themselves();
+        while let Err(why) = self.poller.await_counts(&self.addresses(nodes), START_POLL) {
+            let dead = self.nodes.unexpected_exits();
             if let Some(dead) = dead.first() {
                 return Err(Finding::Undecided(format!("the cluster did not start: {dead}")));
             }
@@ -230,15 +230,15 @@ impl Trial {
         let count = self.judge.keys.count;
         let via = self.nodes.running();
         let since = Instant::now();
-        self.settle_all(&via, OperationKind::Put, 0..count)?;
+        self.write_until_acknowledged(&via, OperationKind::Put, 0..count)?;
         let removed = (self.busy..count).filter(|number| number % REMOVED_ONE_IN == 0);
-        self.settle_all(&via, OperationKind::Remove, removed)?;
+        self.write_until_acknowledged(&via, OperationKind::Remove, removed)?;
         self.say(&format!("{count} keys written, some removed, in {:.1} s", since.elapsed().as_secs_f64()));
         Ok(())
     }
 
     /// Applies `operation` to each key, repeating unacknowledged writes for up to [`FILL_ROUNDS_MAX`] rounds.
-    pub fn settle_all(
+    pub fn write_until_acknowledged(
         &mut self,
         via: &[usize],
         operation: OperationKind,
@@ -444,13 +444,13 @@ impl Trial {
         let lost: BTreeSet<u64> = swept.lasting.faults.keys.values().flatten().copied().collect();
         if !lost.is_empty() {
             self.figure(format!("{when}: keys lost or wrong for good"), lost.len() as f64, "keys");
-            self.write_anew(&lost, via)?;
+            self.rewrite_lost_keys(&lost, via)?;
         }
         Ok(swept)
     }
 
     /// Rewrites lost keys, so that later rounds do not report them again and have as many keys to lose.
-    fn write_anew(&mut self, lost: &BTreeSet<u64>, via: &[usize]) -> StageResult {
+    fn rewrite_lost_keys(&mut self, lost: &BTreeSet<u64>, via: &[usize]) -> StageResult {
         self.judge.excuse_loss(lost.iter().copied());
         let refused = self.write_once(via, OperationKind::Put, lost.iter().copied())?;
         self.say(&format!("rewrote {} keys; {} writes were refused", lost.len(), refused.len()));
@@ -491,7 +491,7 @@ impl Trial {
 
     /// Breaks a claim for each node that exited unexpectedly.
     pub fn check_processes(&mut self) {
-        for dead in self.nodes.dead_by_themselves() {
+        for dead in self.nodes.unexpected_exits() {
             self.break_claim(dead);
         }
     }

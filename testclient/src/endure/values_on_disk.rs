@@ -90,7 +90,7 @@ pub fn run(trial: &mut Trial) -> StageResult {
 impl Run<'_> {
     fn write_working_set(&mut self) -> StageResult {
         let keys = self.trial.busy();
-        self.trial.settle_all(&self.living, OperationKind::Put, 0..keys)?;
+        self.trial.write_until_acknowledged(&self.living, OperationKind::Put, 0..keys)?;
         self.trial.say(&format!("{keys} keys written"));
         Ok(())
     }
@@ -192,7 +192,7 @@ impl Run<'_> {
         // A log keeps a minimum length and spare slots, which are about half of this small `disk-mib`.
         let target = self.largest_directory() / 4 * 3;
         let removed = self.trial.judge.readable().filter(|number| number % KEPT_ONE_IN != 0);
-        self.trial.settle_all(&self.living, OperationKind::Remove, removed)?;
+        self.trial.write_until_acknowledged(&self.living, OperationKind::Remove, removed)?;
         let since = Instant::now();
         while target < self.largest_directory() && since.elapsed() < SHRINK_MAX {
             thread::sleep(POLL);

@@ -94,7 +94,7 @@ const KERNEL_FUNCTIONS: &[(&str, Group)] =
     &[("sock_close", Group::SocketSetUp), ("task_work_run", Group::SocketSetUp)];
 
 /// Frame name prefixes and their groups. The first match wins.
-const BEGINNINGS: &[(&str, Group)] = &[
+const GROUP_PREFIXES: &[(&str, Group)] = &[
     ("server::sockets::", Group::SocketSetUp),
     ("server::SingleUse::", Group::SocketSetUp),
     ("socket2::SockAddr", Group::Send),
@@ -158,7 +158,7 @@ fn of_frame(frame: &str) -> Option<Group> {
     if WRAPPERS.contains(&frame) {
         return None;
     }
-    of(CALLS, &|name| name == frame).or_else(|| of(BEGINNINGS, &|start| frame.starts_with(start)))
+    of(CALLS, &|name| name == frame).or_else(|| of(GROUP_PREFIXES, &|start| frame.starts_with(start)))
 }
 
 /// The group of a sample; the first frame is the thread.

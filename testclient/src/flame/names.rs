@@ -89,7 +89,7 @@ pub fn shorten(name: &str) -> Option<String> {
     // Folded files separate frames by semicolons and counts by blanks; array types have both.
     let path = plain_path(name).replace([';', ' '], "_");
     let path = path.trim_end_matches("_[inlined]");
-    let segments: Vec<&str> = path.split("::").filter(|segment| is_telling(segment)).collect();
+    let segments: Vec<&str> = path.split("::").filter(|segment| is_informative(segment)).collect();
     let short = match segments.split_first() {
         // The server's frames are named by module, whichever crate that is in, so that profiles of all releases compare.
         Some((&("violet" | "violet_base" | "violet_store" | "violet_core"), inner))
@@ -151,7 +151,7 @@ fn own(path: &[&str]) -> String {
     }
 }
 
-fn is_telling(segment: &str) -> bool {
+fn is_informative(segment: &str) -> bool {
     let is_hash = segment.len() == 17
         && segment.starts_with('h')
         && segment[1..].bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -40,7 +40,7 @@ use violet_results::result_file::{check_writable, write_json};
 use violet_results::words::milliseconds;
 
 /// The default for `--rate`, in requests per second.
-const RATE_USUAL: f64 = 1_000.0;
+const RATE_DEFAULT: f64 = 1_000.0;
 /// The size limit of the `--value-text` file.
 const VALUE_TEXT_BYTES_MAX: usize = 1 << 30;
 
@@ -229,7 +229,7 @@ fn plans(arguments: &LoadArguments) -> Plans {
     let plan = PhasePlan {
         name: if arguments.search { "search".to_owned() } else { "load".to_owned() },
         group: String::new(),
-        rate: is_open.then(|| arguments.rate.unwrap_or(RATE_USUAL)),
+        rate: is_open.then(|| arguments.rate.unwrap_or(RATE_DEFAULT)),
         arrivals: arguments.arrivals.into(),
         clients: arguments.clients,
         seconds: arguments.seconds,

@@ -45,7 +45,7 @@ fn run_stages(
         format: step.settings.format,
         seed: course.random.next(),
         capacity_mib,
-        removes_keys: course.is_guest(),
+        removes_keys: course.must_not_wipe(),
     };
     let stop = course.stop.clone();
     let (progress, checks) = (&mut course.progress, &mut course.result.checks);

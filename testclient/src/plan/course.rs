@@ -57,7 +57,7 @@ pub struct Course<'a> {
     /// Ends the run early.
     pub stop: Stop,
     /// Whether wrong replies are reported without failing the check, as when a fault may take down all replicas of a key.
-    pub forgives: bool,
+    pub tolerates_wrong_replies: bool,
     /// Whether a second load is running, so that [`Self::load`] cannot attribute the servers' resource usage to its phase.
     pub is_crowded: bool,
     /// The progress output.
@@ -82,7 +82,7 @@ pub struct Course<'a> {
     /// When the current step began, in seconds since the start of the run.
     step_began: f64,
     /// Whether starting the local nodes failed, which ends the plan.
-    is_groundless: bool,
+    has_start_failed: bool,
 }
 
 impl<'a> Course<'a> {
@@ -103,7 +103,7 @@ impl<'a> Course<'a> {
             home,
             loader,
             stop,
-            forgives: false,
+            tolerates_wrong_replies: false,
             is_crowded: false,
             progress: Progress::begin(),
             event_log: EventLog::default(),
@@ -115,7 +115,7 @@ impl<'a> Course<'a> {
             losses_noted: 0,
             step_number: 0,
             step_began: 0.0,
-            is_groundless: false,
+            has_start_failed: false,
             random,
             mark: Mark::fresh(),
             result,
@@ -144,7 +144,7 @@ impl<'a> Course<'a> {
         for (index, step) in self.plan.steps.iter().enumerate() {
             if self.stop.is_set() {
                 let why = format!("interrupted before step {} of {count}, {}", index + 1, step.name);
-                self.break_off(why);
+                self.mark_incomplete(why);
                 break;
             }
             self.step_number = index + 1;
@@ -161,13 +161,13 @@ impl<'a> Course<'a> {
                 if !reasons.is_empty() {
                     let reasons = reasons.join("; ");
                     let place = format!("step {} of {count}, {}", index + 1, step.name);
-                    self.break_off(format!("interrupted in {place}: {reasons}"));
+                    self.mark_incomplete(format!("interrupted in {place}: {reasons}"));
                     break;
                 }
             } else if let Err(reason) = outcome {
                 self.check(&step.name, None, format!("{}: {reason:#}", step.place));
-                if self.is_groundless {
-                    self.break_off(format!(
+                if self.has_start_failed {
+                    self.mark_incomplete(format!(
                         "no nodes available: the plan stopped in step {} of {count}",
                         index + 1
                     ));
@@ -177,20 +177,20 @@ impl<'a> Course<'a> {
         }
         self.note_losses();
         if self.stop.is_set() && self.result.incomplete.is_none() {
-            self.break_off("interrupted".to_owned());
+            self.mark_incomplete("interrupted".to_owned());
         }
         self.remove_written();
         self.targets = None;
     }
 
     /// Whether the servers are external and must not be wiped, so that this run removes its keys one by one.
-    pub fn is_guest(&self) -> bool {
+    pub fn must_not_wipe(&self) -> bool {
         !matches!(self.targets, Some(TargetServers::Own(_))) && !self.wiping.is_allowed()
     }
 
     /// Registers keys that the loader does not track, for removal at the end if the servers must not be wiped.
     pub fn will_write(&mut self, format: Format, keys: impl Iterator<Item = Key>) {
-        if self.is_guest() {
+        if self.must_not_wipe() {
             self.written.extend(keys.map(|key| (format, key)));
         }
     }
@@ -209,7 +209,7 @@ impl<'a> Course<'a> {
     }
 
     /// Prints the reason and marks the result as incomplete.
-    pub fn break_off(&mut self, why: String) {
+    pub fn mark_incomplete(&mut self, why: String) {
         self.say(&format!("INCOMPLETE: {why}"));
         self.result.incomplete = Some(match self.result.incomplete.take() {
             None => why,
@@ -221,7 +221,7 @@ impl<'a> Course<'a> {
     pub(super) fn note_losses(&mut self) {
         let losses = self.loader.losses();
         for loss in &losses[self.losses_noted.min(losses.len())..] {
-            self.break_off(loss.clone());
+            self.mark_incomplete(loss.clone());
         }
         self.losses_noted = losses.len();
     }
@@ -254,7 +254,7 @@ impl<'a> Course<'a> {
             let nodes = self.plan.cluster.nodes;
             self.say(&format!("starting {nodes} nodes of {}", home.violet.display()));
             let started = OwnCluster::start(&home, nodes, &self.stop);
-            self.is_groundless = started.is_err();
+            self.has_start_failed = started.is_err();
             let cluster = started?;
             self.note_servers(&cluster.servers);
             self.targets = Some(TargetServers::Own(Box::new(cluster)));
@@ -323,7 +323,7 @@ impl<'a> Course<'a> {
 
     /// Wipes all live servers, unless wiping is forbidden.
     pub fn wipe(&mut self, format: Format) -> Result<()> {
-        if self.is_guest() {
+        if self.must_not_wipe() {
             return Ok(());
         }
         let servers = self.servers();
@@ -360,7 +360,7 @@ impl<'a> Course<'a> {
             keys_seed: self.keys_seed,
             mark: self.mark,
             seed: self.random.next(),
-            removes_keys: self.is_guest(),
+            removes_keys: self.must_not_wipe(),
         }
     }
 
@@ -399,10 +399,10 @@ impl<'a> Course<'a> {
             {
                 seen.push_str(&format!("; {loss}"));
             }
-            if self.forgives {
+            if self.tolerates_wrong_replies {
                 seen.push_str("; tolerated because strict = false");
             }
-            self.check(&format!("{}: every answer is right", phase.name), Some(self.forgives), seen);
+            self.check(&format!("{}: every answer is right", phase.name), Some(self.tolerates_wrong_replies), seen);
         }
         Ok(phase)
     }

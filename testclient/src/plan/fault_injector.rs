@@ -138,9 +138,9 @@ impl<'a> FaultInjector<'a> {
     }
 
     /// Describes each child node that exited unexpectedly.
-    pub fn dead_by_themselves(&mut self) -> Vec<String> {
+    pub fn unexpected_exits(&mut self) -> Vec<String> {
         match self {
-            Self::Own(nodes) => nodes.dead_by_themselves(),
+            Self::Own(nodes) => nodes.unexpected_exits(),
             Self::Given(_) => Vec::new(),
         }
     }

@@ -43,9 +43,9 @@ const AGREE_MAX: Duration = Duration::from_secs(15);
 const RECOVERED_SHARE: f64 = 0.9;
 
 /// The p99 latency counts as recovered within this multiple of its baseline.
-const NEAR_TIMES: f64 = 2.0;
+const RECOVERED_P99_FACTOR: f64 = 2.0;
 /// The minimum number of final seconds over which p99 recovery is judged.
-const SECONDS_TOLD_MIN: usize = 3;
+const RECOVERY_SECONDS_MIN: usize = 3;
 
 /// The parameters of one fault, for the injection thread.
 struct Script<'a> {
@@ -142,9 +142,9 @@ fn drill(
         .map(|some| some.iter().map(|&server| script.servers[server]).collect());
     let (events, phase) = thread::scope(|scope| {
         let fault = scope.spawn(|| script.play(injector));
-        (course.forgives, course.is_crowded) = (!script.kind.strict, true);
+        (course.tolerates_wrong_replies, course.is_crowded) = (!script.kind.strict, true);
         let phase = course.load(&order);
-        (course.forgives, course.is_crowded) = (false, false);
+        (course.tolerates_wrong_replies, course.is_crowded) = (false, false);
         let events = fault.join().unwrap_or_else(|_| Err(anyhow!("the fault injection thread panicked")));
         (events, phase)
     });
@@ -173,7 +173,7 @@ fn drill(
     let seen = std::mem::take(&mut *judge.seen());
     let swept = sweep::until_right(&task, &judge)?;
     judge_keys(course, step, script.kind, &judge, seen, &swept);
-    for dead in injector.dead_by_themselves() {
+    for dead in injector.unexpected_exits() {
         course.check(&format!("{}: nobody died by itself", step.name), Some(false), dead);
     }
     Ok(())
@@ -413,10 +413,10 @@ fn latency_text(phase: &Phase, fault_at: f64) -> Option<String> {
     let inside: Vec<&Second> =
         after.into_iter().filter(|second| (second.at + 1) as f64 <= phase.window_seconds).collect();
     let is_near = |from: usize| {
-        let limit = NEAR_TIMES * usual;
+        let limit = RECOVERED_P99_FACTOR * usual;
         inside[from].p99_ms <= limit && median(&inside[from..]).is_some_and(|ms| ms <= limit)
     };
-    let last = inside.len().checked_sub(SECONDS_TOLD_MIN)?;
+    let last = inside.len().checked_sub(RECOVERY_SECONDS_MIN)?;
     let usual_text = words::latency(usual);
     Some(match (0..=last).find(|&from| is_near(from)) {
         Some(from) => {

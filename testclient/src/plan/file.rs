@@ -19,11 +19,11 @@ use crate::plan::orders::settings::{SETTINGS, Settings};
 use violet_measure::load::waits;
 
 /// The TOML keys that every step accepts.
-const STEP_WORDS: [&str; 2] = ["do", "name"];
+const STEP_KEYS: [&str; 2] = ["do", "name"];
 /// The top-level tables of a plan.
 const TABLES: [&str; 3] = ["cluster", "defaults", "step"];
-const HEAD_WORDS: [&str; 4] = ["name", "description", "seed", "thresholds"];
-const CLUSTER_WORDS: [&str; 3] = ["nodes", "settings", "data"];
+const HEAD_KEYS: [&str; 4] = ["name", "description", "seed", "thresholds"];
+const CLUSTER_KEYS: [&str; 3] = ["nodes", "settings", "data"];
 
 /// One `--set NAME=VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,11 +149,11 @@ impl<'a> Parts<'a> {
                 ))
             };
         }
-        if CLUSTER_WORDS.contains(&word) {
+        if CLUSTER_KEYS.contains(&word) {
             put(&mut self.cluster, key(word), value());
             return Ok(());
         }
-        if HEAD_WORDS.contains(&word) {
+        if HEAD_KEYS.contains(&word) {
             put(&mut self.head, key(word), value());
             return Ok(());
         }
@@ -173,7 +173,7 @@ impl<'a> Parts<'a> {
         }
         let of_steps =
             self.steps.iter().flat_map(|(_, table)| table.keys().map(|key| key.get_ref().as_ref()));
-        let allowed = SETTINGS.into_iter().chain(CLUSTER_WORDS).chain(HEAD_WORDS).chain(of_steps);
+        let allowed = SETTINGS.into_iter().chain(CLUSTER_KEYS).chain(HEAD_KEYS).chain(of_steps);
         let instead = words::instead(word, allowed);
         Err(source.say(Some(place..place), &format!("this plan has no setting {word:?}; {instead}")))
     }
@@ -300,7 +300,7 @@ impl<'a> Source<'a> {
             }
         }
         let settings = self.settings(span.clone(), settings)?;
-        let more: Vec<&str> = takes.iter().copied().chain(STEP_WORDS).collect();
+        let more: Vec<&str> = takes.iter().copied().chain(STEP_KEYS).collect();
         let spans: Vec<(String, Range<usize>)> =
             own.iter().map(|(key, _)| (key.get_ref().to_string(), key.span())).collect();
         let kind = self.kind(&word, span.clone(), own, &more)?;

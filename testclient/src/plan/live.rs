@@ -32,7 +32,7 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 /// The length of the charts' history; more than any terminal has columns.
 const HISTORY_SECONDS_MAX: usize = 600;
 /// How many of the latest fault events are shown.
-const HAPPENINGS_SHOWN: usize = 2;
+const FAULT_EVENTS_SHOWN: usize = 2;
 /// The time that one chart point covers.
 const POINT_SECONDS: f64 = 1.0;
 
@@ -108,7 +108,7 @@ struct Rates {
 }
 
 /// Whether the terminal is in full-screen mode. It is global so that the panic hook can restore the terminal.
-static IS_FULL: AtomicBool = AtomicBool::new(false);
+static IS_FULL_SCREEN: AtomicBool = AtomicBool::new(false);
 
 impl Live {
     /// Enters full-screen mode if stderr is a terminal, and otherwise uses plain lines.
@@ -136,7 +136,7 @@ impl Live {
             Screen::Lines { printed } => {
                 // Fault events are printed at once, without waiting for the next status line.
                 for happening in self.history.event_log.iter().skip(known) {
-                    eprintln!("{}", happening_line(scene, happening));
+                    eprintln!("{}", fault_event_line(scene, happening));
                 }
                 if printed.is_none_or(|at| LINE_EVERY <= at.elapsed()) {
                     *printed = Some(Instant::now());
@@ -158,7 +158,7 @@ impl Drop for Live {
 
 fn full_screen() -> io::Result<Terminal<CrosstermBackend<Stderr>>> {
     enable_raw_mode()?;
-    IS_FULL.store(true, Ordering::Relaxed);
+    IS_FULL_SCREEN.store(true, Ordering::Relaxed);
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         // Restore the terminal first, so that the panic message is readable.
@@ -174,7 +174,7 @@ fn full_screen() -> io::Result<Terminal<CrosstermBackend<Stderr>>> {
 }
 
 fn give_back() {
-    if IS_FULL.swap(false, Ordering::Relaxed) {
+    if IS_FULL_SCREEN.swap(false, Ordering::Relaxed) {
         // Nothing can be done about a terminal that went away.
         let _ = execute!(io::stderr(), LeaveAlternateScreen);
         let _ = disable_raw_mode();
@@ -237,7 +237,7 @@ fn push<T>(history: &mut VecDeque<T>, point: T) {
 }
 
 /// Formats a fault event as a log line.
-fn happening_line(scene: &Scene, (seconds, what): &(f64, String)) -> String {
+fn fault_event_line(scene: &Scene, (seconds, what): &(f64, String)) -> String {
     format!(
         "{} ({} of {}), {}: {what}",
         scene.phase,
@@ -320,7 +320,7 @@ fn draw(frame: &mut Frame, scene: &Scene, history: &History) {
 /// The lines for the latest fault events of this phase, or else for the last earlier one.
 fn done<'a>(scene: &'a Scene, history: &'a History) -> Vec<Line<'a>> {
     let heading = "fault events: ";
-    let from = history.event_log.len().saturating_sub(HAPPENINGS_SHOWN);
+    let from = history.event_log.len().saturating_sub(FAULT_EVENTS_SHOWN);
     let latest = &history.event_log[from..];
     if latest.is_empty() {
         let last = scene.last_event.as_deref().unwrap_or("nothing");
@@ -477,7 +477,7 @@ mod tests {
             .collect();
         assert_eq!(told, [0, 0, 1, 0]);
         assert_eq!(
-            happening_line(&scene(8), &history.event_log[0]),
+            fault_event_line(&scene(8), &history.event_log[0]),
             "R16 (3 of 9), 8.0 s: kill 127.0.0.1:4411"
         );
         assert_eq!(history.is_marked, [false, false, true, false]);

@@ -29,7 +29,7 @@ pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Scaling) -> Result
         .home
         .clone()
         .context("scaling starts its own clusters; specify the violet binary with --violet")?;
-    let before = course.targets.take().and_then(TargetServers::beside_new_nodes);
+    let before = course.targets.take().and_then(TargetServers::keep_if_external);
     let first = course.result.phases.len();
     let repeats = step.settings.repeats.max(REPEATS_MIN);
     let mut outcome = Ok(());

@@ -26,7 +26,7 @@ impl TargetServers {
     }
 
     /// Makes room for a new local cluster: stops our own nodes to free their ports, and keeps external servers.
-    pub fn beside_new_nodes(self) -> Option<Self> {
+    pub fn keep_if_external(self) -> Option<Self> {
         match self {
             Self::Given(_) => Some(self),
             Self::Own(_) => None,
@@ -62,10 +62,10 @@ mod tests {
         let nodes = Nodes::new(recipe, &servers).unwrap();
         assert!(
             TargetServers::Own(Box::new(OwnCluster { nodes, servers: servers.clone(), scratch: None }))
-                .beside_new_nodes()
+                .keep_if_external()
                 .is_none()
         );
-        assert!(TargetServers::Given(servers).beside_new_nodes().is_some());
+        assert!(TargetServers::Given(servers).keep_if_external().is_some());
         std::fs::remove_dir_all(directory).unwrap();
     }
 }

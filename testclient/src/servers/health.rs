@@ -14,7 +14,7 @@ use violet_client::{Client, Format, Key, Operation, Reply, Status};
 const COUNT_POLL: Duration = Duration::from_millis(100);
 const HEALED_POLL: Duration = Duration::from_millis(500);
 /// The consecutive polls that must show no pending repair, because right after a fault no node has noticed it yet.
-const HEALED_LOOKS: u32 = 3;
+const HEALED_POLLS: u32 = 3;
 /// The polling interval is at least this times the node count, so that polling does not starve a large local cluster.
 const POLL_PER_NODE: Duration = Duration::from_millis(10);
 
@@ -148,7 +148,7 @@ impl HealthPoller {
         }
     }
 
-    /// Waits for [`HEALED_LOOKS`] polls in a row in which no node has pending repair. Returns the time until the first.
+    /// Waits for [`HEALED_POLLS`] polls in a row in which no node has pending repair. Returns the time until the first.
     ///
     /// # Errors
     /// `limit` has passed. The message lists the pending work.
@@ -162,7 +162,7 @@ impl HealthPoller {
                     healed_at = since.elapsed();
                 }
                 looks += 1;
-                if looks == HEALED_LOOKS {
+                if looks == HEALED_POLLS {
                     return Ok(healed_at);
                 }
             } else {

@@ -315,7 +315,7 @@ impl Nodes {
     }
 
     /// Reaps the nodes that exited unexpectedly, and describes each with the end of its log.
-    pub fn dead_by_themselves(&mut self) -> Vec<String> {
+    pub fn unexpected_exits(&mut self) -> Vec<String> {
         let mut dead = Vec::new();
         for node in 0..self.slots.len() {
             if let Some(status) = self.ended(node) {

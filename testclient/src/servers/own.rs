@@ -16,7 +16,7 @@ use crate::interrupt::Stop;
 /// The timeout for forming a cluster or settling. Clusters above 30 nodes get one second per node.
 const START_MAX: Duration = Duration::from_secs(30);
 /// How often the start-up wait checks for exited nodes and for an interrupt.
-const START_LOOK: Duration = Duration::from_millis(500);
+const START_POLL: Duration = Duration::from_millis(500);
 
 /// How nodes are started.
 #[derive(Clone, Debug)]
@@ -136,8 +136,8 @@ impl OwnCluster {
     fn await_members(&mut self, stop: &Stop) -> Result<()> {
         let mut poller = HealthPoller::new(&self.servers, Format::Protobuf)?;
         let since = Instant::now();
-        while let Err(why) = poller.await_counts(&self.servers, START_LOOK) {
-            if let Some(dead) = self.nodes.dead_by_themselves().first() {
+        while let Err(why) = poller.await_counts(&self.servers, START_POLL) {
+            if let Some(dead) = self.nodes.unexpected_exits().first() {
                 bail!("the cluster did not start: {dead}");
             }
             if stop.is_set() {

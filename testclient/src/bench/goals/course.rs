@@ -86,7 +86,7 @@ fn sample_new_cluster(
     cluster.await_settled()?;
     thread::sleep(SETTLE);
     let sample = take(runner, network, &cluster, course).map(|sample| Sample { series, ..sample });
-    cluster.nodes.dead_by_themselves().pop().map_or(sample, |exit| Err(anyhow!(exit)))
+    cluster.nodes.unexpected_exits().pop().map_or(sample, |exit| Err(anyhow!(exit)))
 }
 
 /// Warms up and measures.

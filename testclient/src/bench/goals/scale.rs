@@ -103,7 +103,7 @@ fn with_cluster(
     cluster.await_settled()?;
     Pipelined::new(COURSE, &cluster.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?;
     let samples = work(&mut cluster);
-    cluster.nodes.dead_by_themselves().pop().map_or(samples, |exit| Err(anyhow!(exit)))
+    cluster.nodes.unexpected_exits().pop().map_or(samples, |exit| Err(anyhow!(exit)))
 }
 
 type Sampler<'a> = &'a dyn Fn(&'static str, &OwnCluster) -> Result<Vec<Sample>>;

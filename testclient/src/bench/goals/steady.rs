@@ -50,7 +50,7 @@ pub fn measure(runner: &Runner<'_>, method: Steady) -> Measured {
     let mut cluster =
         runner.pinned(pinning, || OwnCluster::start_with(&home, nodes, &Stop::default(), own_setting))?;
     let measured = load(runner, method, &cluster, &ports);
-    cluster.nodes.dead_by_themselves().pop().map_or(measured, |exit| Err(anyhow!(exit)))
+    cluster.nodes.unexpected_exits().pop().map_or(measured, |exit| Err(anyhow!(exit)))
 }
 
 fn load(runner: &Runner<'_>, method: Steady, cluster: &OwnCluster, ports: &[SocketAddr]) -> Measured {

@@ -24,7 +24,7 @@ const ATTEMPTS_MAX: usize = 5;
 const LOSS_PROBES: usize = 500;
 const LOSS_CLIENTS: usize = 8;
 /// The `loss` stage stops early after this many lost requests.
-const LOSS_PLENTY: usize = 32;
+const LOST_REQUESTS_MAX: usize = 32;
 /// Share of lost requests that is still called healthy, on loopback and elsewhere.
 const LOSS_SHARE_MAX_LOOPBACK: f64 = 0.02;
 const LOSS_SHARE_MAX: f64 = 0.1;
@@ -119,7 +119,7 @@ pub fn loss(cluster: &mut Cluster) -> StageResult {
         &[PATIENCE],
         LOSS_CLIENTS,
         |_| {
-            if asked.get() == LOSS_PROBES || LOSS_PLENTY <= unanswered.get() {
+            if asked.get() == LOSS_PROBES || LOST_REQUESTS_MAX <= unanswered.get() {
                 return None;
             }
             asked.set(asked.get() + 1);

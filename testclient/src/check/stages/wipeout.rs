@@ -13,7 +13,7 @@ use violet_measure::load::{Ask, Call};
 
 const KEYS: u64 = 300;
 /// The times after a WIPEOUT at which to check that repair has not resurrected keys.
-const LOOKS_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
+const RECHECK_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 
 /// Wipes all live servers in parallel; each must answer "success".
 pub fn wipe_all(cluster: &mut Cluster) -> StageResult {
@@ -48,7 +48,7 @@ pub fn wipeout(cluster: &mut Cluster) -> StageResult {
     judge.forget_all();
     let wiped = Instant::now();
     keys::read_all(cluster, &judge, &live)?.insist("just after WIPEOUT")?;
-    for after in LOOKS_AGAIN {
+    for after in RECHECK_DELAYS {
         std::thread::sleep(after.saturating_sub(wiped.elapsed()));
         let when = format!("{} s after WIPEOUT", after.as_secs());
         keys::read_all(cluster, &judge, &live)?.insist(&when)?;

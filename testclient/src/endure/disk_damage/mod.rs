@@ -97,10 +97,10 @@ impl Run<'_> {
     fn write_last_keys(&mut self) -> StageResult {
         let choices = self.trial.judge.keys.count - self.trial.busy() - LAST_KEYS + 1;
         let first = self.trial.busy() + self.random.below(choices as usize) as u64;
-        self.trial.settle_all(&self.everyone, OperationKind::Put, first..first + LAST_KEYS)?;
+        self.trial.write_until_acknowledged(&self.everyone, OperationKind::Put, first..first + LAST_KEYS)?;
         for number in first..first + LAST_KEYS {
             let operation = [OperationKind::Put, OperationKind::Remove][self.random.below(2)];
-            self.trial.settle_all(&self.everyone, operation, [number])?;
+            self.trial.write_until_acknowledged(&self.everyone, operation, [number])?;
         }
         Ok(())
     }
@@ -136,7 +136,7 @@ impl Run<'_> {
         segment: Option<&SegmentCopies>,
     ) -> StageResult {
         loop {
-            if let Some(dead) = self.trial.nodes.dead_by_themselves().first() {
+            if let Some(dead) = self.trial.nodes.unexpected_exits().first() {
                 return fail(format!("{when}: an operator is needed: {dead}"));
             }
             match self.inspector.check(segment) {

@@ -215,7 +215,7 @@ impl Pass<'_> {
         let expected = keys * self.setup.replicas.min(running.len()) as u64;
         let (started, mut exact_since) = (Instant::now(), None);
         loop {
-            if let Some(dead) = self.trial.nodes.dead_by_themselves().first() {
+            if let Some(dead) = self.trial.nodes.unexpected_exits().first() {
                 return Err(self.failure(dead));
             }
             let accounts: Vec<Account> = self.trial.accounts(&running).into_iter().flatten().collect();

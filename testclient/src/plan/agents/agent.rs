@@ -24,9 +24,9 @@ use violet_measure::load::PhaseProgress;
 use violet_results::result::Machine;
 
 /// The read timeout of the handshake, and the write timeout of the connection.
-const GREETING_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit of the handshake message, which is read before authentication.
-const GREETING_BYTES_MAX: u32 = 4_096;
+const HANDSHAKE_BYTES_MAX: u32 = 4_096;
 /// The polling interval for new connections, the stop flag and the busy flag.
 const LOOK: Duration = Duration::from_millis(50);
 /// How long a new pool waits for the previous run to finish. It is shorter than the pool's handshake timeout.
@@ -139,7 +139,7 @@ impl Drop for Turn<'_> {
 
 /// Tries for [`HANDOVER_MAX`] to acquire the busy flag, and returns whether it did. The agent may still be cleaning up
 /// after a run whose pool has already finished.
-fn takes_turn(is_busy: &AtomicBool) -> bool {
+fn acquire_busy_flag(is_busy: &AtomicBool) -> bool {
     let until = Instant::now() + HANDOVER_MAX;
     while is_busy.swap(true, Ordering::Acquire) {
         if until <= Instant::now() {
@@ -158,9 +158,9 @@ fn greet<'a>(
 ) -> io::Result<Option<Turn<'a>>> {
     stream.set_nonblocking(false)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(GREETING_MAX))?;
-    stream.set_write_timeout(Some(GREETING_MAX))?;
-    let ToAgent::Hello { protocol, version, token: theirs } = receive_up_to(&mut stream, GREETING_BYTES_MAX)?
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    let ToAgent::Hello { protocol, version, token: theirs } = receive_up_to(&mut stream, HANDSHAKE_BYTES_MAX)?
     else {
         return Err(io::Error::new(ErrorKind::InvalidData, "the first message is not a handshake"));
     };
@@ -177,7 +177,7 @@ fn greet<'a>(
     };
     let turn = match refusal {
         Some(_) => None,
-        None if !takes_turn(is_busy) => {
+        None if !acquire_busy_flag(is_busy) => {
             refusal = Some("this agent is busy with another run".to_owned());
             None
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Result, bail};
 
 /// The number of round trips per offset measurement.
-pub const QUESTIONS: usize = 16;
+pub const CLOCK_SAMPLES: usize = 16;
 /// An agent whose offset is more uncertain than this is refused, because loads must start together.
 pub const ERROR_MAX: Duration = Duration::from_millis(100);
 /// A larger offset causes a warning. Start times are corrected for it, but the agent's own logs are not.
@@ -56,7 +56,7 @@ impl Offset {
         let (ms, error_ms) = (self.nanos as f64 / 1e6, self.error.as_secs_f64() * 1e3);
         if ERROR_MAX < self.error {
             bail!(
-                "agent {agent}: clock offset is only known to ±{error_ms:.0} ms (best of {QUESTIONS} \
+                "agent {agent}: clock offset is only known to ±{error_ms:.0} ms (best of {CLOCK_SAMPLES} \
                  round trips); a synchronized start needs ±{} ms",
                 ERROR_MAX.as_millis()
             );

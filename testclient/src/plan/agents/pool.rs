@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::clock::{self, Offset, QUESTIONS, RoundTrip};
+use super::clock::{self, Offset, CLOCK_SAMPLES, RoundTrip};
 use super::merge::merge;
 use super::message::{FromAgent, PROTOCOL, ToAgent, receive, send};
 use super::share::share;
@@ -17,7 +17,7 @@ use violet_measure::load::PhaseProgress;
 use violet_results::result::{Machine, Phase};
 
 /// The timeout for connecting, for writes, and for replies that an agent sends at once.
-pub(super) const GREETING_MAX: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between sending a phase to the agents and its start. Twice the largest clock error is added.
 const LEAD: Duration = Duration::from_millis(300);
 /// How long a timed phase may overrun, including its last retries, before unfinished agents count as lost.
@@ -148,7 +148,7 @@ impl Loader for AgentPool {
     }
 
     fn check(&mut self, order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked)) -> Result<()> {
-        self.check_by_one(order, stop, tell)
+        self.check_on_first_agent(order, stop, tell)
     }
 
     fn forget(&mut self) {
@@ -277,11 +277,11 @@ fn connect(name: &str) -> Result<TcpStream> {
     let mut addresses =
         name.to_socket_addrs().map_err(|error| anyhow!("--agents {name}: {error}; expected HOST:PORT"))?;
     let address = addresses.next().with_context(|| format!("--agents {name}: cannot resolve the host"))?;
-    let stream = TcpStream::connect_timeout(&address, GREETING_MAX).map_err(|error| wrong(&error))?;
+    let stream = TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT).map_err(|error| wrong(&error))?;
     let prepare = || {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(GREETING_MAX))?;
-        stream.set_write_timeout(Some(GREETING_MAX))
+        stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+        stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))
     };
     prepare().map_err(|error| wrong(&error))?;
     Ok(stream)
@@ -309,8 +309,8 @@ fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Mach
 }
 
 fn read_clock(stream: &mut TcpStream) -> io::Result<Offset> {
-    let mut trips = Vec::with_capacity(QUESTIONS);
-    for _ in 0..QUESTIONS {
+    let mut trips = Vec::with_capacity(CLOCK_SAMPLES);
+    for _ in 0..CLOCK_SAMPLES {
         let asked = clock::unix_nanos();
         send(stream, &ToAgent::Clock)?;
         let FromAgent::Clock { unix_nanos: theirs } = receive(stream)? else {

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::message::{FromAgent, ToAgent, receive, send};
-use super::pool::{AgentPool, GREETING_MAX, LOOK, hear};
+use super::pool::{AgentPool, HANDSHAKE_TIMEOUT, LOOK, hear};
 use crate::interrupt::Stop;
 use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::{Context, Result, anyhow};
@@ -17,7 +17,7 @@ const STAGE_MAX: Duration = Duration::from_secs(900);
 
 impl AgentPool {
     /// Runs `check` stages on the first agent that is not lost.
-    pub(super) fn check_by_one(
+    pub(super) fn check_on_first_agent(
         &mut self,
         order: &CheckOrder,
         stop: &Stop,
@@ -73,7 +73,7 @@ impl AgentPool {
 }
 
 fn ask_machine(mut stream: &TcpStream) -> Option<(Option<f64>, Option<f64>)> {
-    stream.set_read_timeout(Some(GREETING_MAX)).ok()?;
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT)).ok()?;
     send(&mut stream, &ToAgent::Machine).ok()?;
     match receive(&mut stream).ok()? {
         FromAgent::Machine { load_average, steal_share } => Some((load_average, steal_share)),

@@ -150,7 +150,7 @@ impl Judge {
             let finds_nothing = end.status() == Some(Status::NoSuchKey);
             if asked.operation == OperationKind::Remove
                 && finds_nothing
-                && books.misses_what_it_removes(asked.place)
+                && books.remove_missed_existing_key(asked.place)
             {
                 seen.doubtful_removals += 1;
             }
@@ -326,7 +326,7 @@ impl Books {
     }
 
     /// Whether a REMOVE that found no key should have found one.
-    fn misses_what_it_removes(&self, place: usize) -> bool {
+    fn remove_missed_existing_key(&self, place: usize) -> bool {
         matches!(self.ledger.judge_remove(place, true), Ok(Some(Fault::Missing)))
     }
 

@@ -82,7 +82,7 @@ impl Node {
     /// Runs `work`. If the node exited meanwhile, that is the error.
     fn run<T>(&mut self, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
         let result = work(self);
-        self.cluster.nodes.dead_by_themselves().pop().map_or(result, |exit| Err(anyhow!(exit)))
+        self.cluster.nodes.unexpected_exits().pop().map_or(result, |exit| Err(anyhow!(exit)))
     }
 }
 
