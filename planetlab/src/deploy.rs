@@ -9,7 +9,7 @@
 
 use crate::campaign::runs_script;
 use crate::inventory::{Host, Inventory, args, at_once};
-use crate::remote::{Fleet, HostError, SHORT_DEADLINE, TemporaryDirectory, locked, quoted, print_failures};
+use crate::remote::{Fleet, HostError, SHORT_DEADLINE, TemporaryDirectory, locked, print_failures, quoted};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use serde_json::Value;
@@ -266,7 +266,12 @@ fn deploy(fleet: &Fleet, host: &Host, release: &Release, is_forced: bool) -> Res
         lines.for_each(|run| eprintln!("{}: {run} is in progress", host.name));
     }
     let script = |unpack: &str| {
-        locked(host, "deploy", is_forced, &format!("{REMOVE_PARTIAL_UPLOADS}{unpack}{}", switch_script(release)))
+        locked(
+            host,
+            "deploy",
+            is_forced,
+            &format!("{REMOVE_PARTIAL_UPLOADS}{unpack}{}", switch_script(release)),
+        )
     };
     match state {
         "current" => Ok(Done::Unchanged),

@@ -7,7 +7,7 @@
 use crate::inventory::{Host, Inventory, args, at_once, local_dir};
 use crate::memory;
 use crate::nodes::LogLine;
-use crate::remote::{ClockOffset, Fleet, HostError, PerHost, SHORT_DEADLINE, quoted, print_failures};
+use crate::remote::{ClockOffset, Fleet, HostError, PerHost, SHORT_DEADLINE, print_failures, quoted};
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::fmt::Write as _;

@@ -14,8 +14,8 @@ use crate::campaign::runs_script;
 use crate::deploy::force;
 use crate::inventory::{Host, Inventory, aligned, args, at_once, local_dir};
 use crate::remote::{
-    Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, owner, quoted,
-    print_failures,
+    Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, owner, print_failures,
+    quoted,
 };
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};

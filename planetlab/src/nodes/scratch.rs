@@ -10,7 +10,7 @@ use clap::ArgMatches;
 use super::rolling::await_settled;
 use super::{GIVEN_FILE, Given, Plan, member, stop_node};
 use crate::inventory::{Host, Inventory, at_once, local_dir};
-use crate::remote::{Fleet, HostError, SHORT_DEADLINE, quoted, print_failures};
+use crate::remote::{Fleet, HostError, SHORT_DEADLINE, print_failures, quoted};
 
 /// The temporary cluster's data directory, relative to the node's directory.
 const DATA: &str = "sweep-data";

@@ -169,8 +169,12 @@ impl Session {
         let router = Router::start(devices, links, events).context("the router")?;
         let of_timeline = machines.clone();
         let narrator = thread::spawn(move || happened.iter().for_each(|event| narrate(event, &of_timeline)));
-        let desk =
-            ControlHandler { remote: router.remote(), namespaces: resources.namespaces.clone(), machines, roster };
+        let desk = ControlHandler {
+            remote: router.remote(),
+            namespaces: resources.namespaces.clone(),
+            machines,
+            roster,
+        };
         resources.control =
             Some(control::listen(&place.control, Arc::new(move |command: &str| desk.execute(command)))?);
         resources.write().with_context(|| place.directory.display().to_string())?;

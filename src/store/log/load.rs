@@ -303,7 +303,8 @@ pub fn load_windows(
         epochs: Vec::new(),
         filled: Vec::new(),
         tail: (end, Vec::new()),
-        is_torn: !last_batch.is_last && last_batch.is_followed_in(geometry, newest.head.segment, &newest.bytes.0[end..]),
+        is_torn: !last_batch.is_last
+            && last_batch.is_followed_in(geometry, newest.head.segment, &newest.bytes.0[end..]),
         gaps: Gaps::default(),
         segments,
     };

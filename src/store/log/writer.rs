@@ -234,8 +234,11 @@ impl Writer {
             repair: repair::Repair::after(integrity),
             tail_end: at + bytes.len(),
             tail: (!bytes.is_empty()).then_some(Task::Write { slot, at, bytes }),
-            closed_at: vec![Instant::from_nanos(loaded.last_batch.latest).min(now); loaded.segments.len() - 1]
-                .into(),
+            closed_at: vec![
+                Instant::from_nanos(loaded.last_batch.latest).min(now);
+                loaded.segments.len() - 1
+            ]
+            .into(),
             segments: loaded.segments.into(),
             filled: loaded.filled.into(),
             first: loaded.first,
@@ -469,8 +472,15 @@ impl Writer {
         self.let_go(log);
         self.filled.iter_mut().last().into_iter().for_each(|filled| *filled += written);
         let integrity = self.integrity(log);
-        let head =
-            BatchHead { first: self.first, epoch, latest, wiped_at, integrity, is_last: false, ..self.last_batch };
+        let head = BatchHead {
+            first: self.first,
+            epoch,
+            latest,
+            wiped_at,
+            integrity,
+            is_last: false,
+            ..self.last_batch
+        };
         self.push_batch(head, bytes, Then::Written(written));
         self.at = end;
         self.unsynced_since.get_or_insert(now);

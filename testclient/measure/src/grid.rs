@@ -17,7 +17,7 @@ use violet_client::{Format, Key, Status};
 
 use crate::batch;
 use crate::load::phase::{Ran, run_threads};
-use crate::load::{Ask, Call, EngineConfig, End, Observer, Pace, Verdict, Workload};
+use crate::load::{Ask, Call, End, EngineConfig, Observer, Pace, Verdict, Workload};
 use crate::names::KeyNames;
 use crate::routes::Routes;
 use crate::tally::TallyRecord;

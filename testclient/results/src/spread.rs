@@ -31,7 +31,8 @@ impl Spread {
     /// Merges another distribution into this one.
     pub fn merge(&mut self, other: &Self) {
         self.all.add(&other.all);
-        self.shortest_timeout_ns = self.shortest_timeout_ns.into_iter().chain(other.shortest_timeout_ns).min();
+        self.shortest_timeout_ns =
+            self.shortest_timeout_ns.into_iter().chain(other.shortest_timeout_ns).min();
     }
 
     /// The combined histogram of replies and timeouts.

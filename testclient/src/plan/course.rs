@@ -402,7 +402,11 @@ impl<'a> Course<'a> {
             if self.tolerates_wrong_replies {
                 seen.push_str("; tolerated because strict = false");
             }
-            self.check(&format!("{}: every answer is right", phase.name), Some(self.tolerates_wrong_replies), seen);
+            self.check(
+                &format!("{}: every answer is right", phase.name),
+                Some(self.tolerates_wrong_replies),
+                seen,
+            );
         }
         Ok(phase)
     }

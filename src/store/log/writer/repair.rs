@@ -3,7 +3,7 @@
 //! Invariant: a damaged file is replaced only after its segment has left the log, so a process that starts before then finds
 //! the damage too.
 
-use super::{MAKE_SLOT_RETRY_AFTER, Log, Task, Then, Writer, may_begin};
+use super::{Log, MAKE_SLOT_RETRY_AFTER, Task, Then, Writer, may_begin};
 use crate::log::Integrity;
 use crate::log::format::{PAGE_BYTES, RECREATED_MAGIC};
 use crate::time::Instant;

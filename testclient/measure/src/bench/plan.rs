@@ -374,7 +374,8 @@ impl Choice {
     /// that measure saturation throughput.
     pub fn cells(&self, value_bytes: usize, is_present: impl Fn(Subject) -> bool) -> Vec<Cell> {
         let needs_rate = self.groups.iter().any(|group| group.needs_rate());
-        let is_chosen = |cell: &Cell| self.groups.contains(&cell.group) || (needs_rate && cell.measures_saturation());
+        let is_chosen =
+            |cell: &Cell| self.groups.contains(&cell.group) || (needs_rate && cell.measures_saturation());
         let cells = block(value_bytes).into_iter();
         cells.filter(|cell| is_chosen(cell) && is_present(cell.target.subject)).collect()
     }

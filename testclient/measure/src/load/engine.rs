@@ -33,7 +33,7 @@ use super::sent_batches::SentBatches;
 use super::sessions::{IdKind, Sessions};
 use super::sheet::{REPORT_INTERVAL, Sheet};
 use super::slot::{Fate, Slot, State};
-use super::{Ask, EngineConfig, End, NEVER, Nanos, Pace, Plan, Signals, Workload, nanos};
+use super::{Ask, End, EngineConfig, NEVER, Nanos, Pace, Plan, Signals, Workload, nanos};
 use crate::raw_datagram;
 use crate::tally::{Kind, Tally};
 use crate::values::Random;

@@ -14,7 +14,7 @@ use violet_results::result::Arrivals;
 
 use super::plan::IN_FLIGHT_DEFAULT;
 use super::schedule::Schedule;
-use super::{Ask, Call, EngineConfig, End, IdKind, Pace, Signals, Verdict, Workload, engine};
+use super::{Ask, Call, End, EngineConfig, IdKind, Pace, Signals, Verdict, Workload, engine};
 use crate::routes::Routes;
 use crate::tally::Tally;
 use crate::values::Random;

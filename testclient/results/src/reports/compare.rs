@@ -489,7 +489,16 @@ fn wrong_row(load: &Load, other: &Load, name: &str, refused: Option<&str>) -> Op
     };
     let exceeds_tolerance = verdict == Verdict::Worse;
     let (load, other) = (load.name.clone(), name.to_owned());
-    Some(Row { load, other, measure: Measure::Wrong, figures, ratio: None, within: None, verdict, exceeds_tolerance })
+    Some(Row {
+        load,
+        other,
+        measure: Measure::Wrong,
+        figures,
+        ratio: None,
+        within: None,
+        verdict,
+        exceeds_tolerance,
+    })
 }
 
 #[cfg(test)]

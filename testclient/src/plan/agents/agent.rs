@@ -160,7 +160,8 @@ fn greet<'a>(
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
-    let ToAgent::Hello { protocol, version, token: theirs } = receive_up_to(&mut stream, HANDSHAKE_BYTES_MAX)?
+    let ToAgent::Hello { protocol, version, token: theirs } =
+        receive_up_to(&mut stream, HANDSHAKE_BYTES_MAX)?
     else {
         return Err(io::Error::new(ErrorKind::InvalidData, "the first message is not a handshake"));
     };

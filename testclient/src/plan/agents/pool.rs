@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::clock::{self, Offset, CLOCK_SAMPLES, RoundTrip};
+use super::clock::{self, CLOCK_SAMPLES, Offset, RoundTrip};
 use super::merge::merge;
 use super::message::{FromAgent, PROTOCOL, ToAgent, receive, send};
 use super::share::share;

@@ -91,8 +91,11 @@ impl Engine<'_> {
 
     /// The slots of those requests in a batch that have no answer.
     fn waiting(&self, sent_batch: SentBatch) -> impl Iterator<Item = usize> {
-        let request_refs = sent_batch.places().filter_map(|place| self.sent_batches.as_ref()?.request_ref(place));
-        request_refs.filter(|&(index, number)| self.is_waiting(index, number)).map(|(index, _)| index as usize)
+        let request_refs =
+            sent_batch.places().filter_map(|place| self.sent_batches.as_ref()?.request_ref(place));
+        request_refs
+            .filter(|&(index, number)| self.is_waiting(index, number))
+            .map(|(index, _)| index as usize)
     }
 
     fn is_waiting(&self, index: u32, number: u64) -> bool {
@@ -103,7 +106,7 @@ impl Engine<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::{Ask, Call, EngineConfig, End, Pace, Signals, Verdict, Workload};
+    use super::super::super::{Ask, Call, End, EngineConfig, Pace, Signals, Verdict, Workload};
     use crate::tally::Tally;
     use std::collections::BTreeSet;
     use std::net::UdpSocket;
