@@ -4,7 +4,7 @@
 //! those to a verdict, [`noise`] repeats disturbed rows, and [`report`] formats them. [`storage`] measures the rows that depend on the disk,
 //! [`scale`] those of large clusters, [`course`] those on the course's network, [`strict`] those of strict mode,
 //! [`clients`] those of applications' loads, and [`steady`] those that look for stalls.
-//! See "Speed goals" in `docs/benchmarks.md`.
+//! See "Speed goals" in `docs/benchmark-method.md`.
 
 mod clients;
 mod course;

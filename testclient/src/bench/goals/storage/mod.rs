@@ -1,6 +1,6 @@
 //! The rows that depend on the disk, and the node with a data directory that each of them starts.
 //!
-//! See "Storage goals" in `docs/benchmarks.md`.
+//! See "Storage goals" in `docs/benchmark-method.md`.
 
 mod amplification;
 mod cgroup;
