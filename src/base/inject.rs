@@ -698,4 +698,12 @@ pub struct Bugs {
     pub stalled_turns_are_not_detected: bool,
     /// A thread that serves a connection hides a stalled listener.
     pub connections_renew_the_heartbeat: bool,
+    /// Equal tallies give a receipt although they began at different times.
+    pub equal_tallies_prove_receipts: bool,
+    /// A node that started without some member does not report the tombstones that it has collected since.
+    pub deferred_members_freeze_gc_history: bool,
+    /// A full table drops its oldest receipts, although it has some for fallback replicas.
+    pub fallback_receipts_displace_others: bool,
+    /// Tombstone GC keeps no trace of the keys that an absent member has without a receipt.
+    pub tombstones_are_not_retained: bool,
 }

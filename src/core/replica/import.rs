@@ -45,6 +45,9 @@ fn store(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>) -> Outcome 
     if version.time <= replica.eviction.floor() {
         return Outcome::Wiped;
     }
+    if value.is_some() {
+        replica.expect_load(partition, version.time);
+    }
     let before = replica.meta(partition, &key);
     if let Some(held) = before.filter(|held| version <= held.version) {
         if held.version.time == version.time && !form.is_siblings() {

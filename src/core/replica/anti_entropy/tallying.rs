@@ -268,7 +268,9 @@ impl Partner {
             let (own, tally) = local.replica.tally(partition, checkpoint);
             let has_same_writes = their_tally.zip(tally).is_some_and(|(their_tally, tally)| {
                 let difference = their_tally.wrapping_sub(tally);
-                difference == 0 || tallied.basis == Some(Basis { own, theirs, difference })
+                // Equal tallies alone prove nothing: one may count a value's first write, and the other its reload.
+                tallied.basis == Some(Basis { own, theirs, difference })
+                    || (difference == 0 && inject!(local.replica, equal_tallies_prove_receipts))
             });
             if has_same_writes || root == 0 || root == local.replica.digest(partition).root() {
                 let found = Match { partition, own, theirs };

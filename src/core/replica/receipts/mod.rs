@@ -192,6 +192,21 @@ impl Replica {
         losses.into_iter().for_each(|(partition, _)| self.engine.restart_tally(partition));
     }
 
+    /// Accounts for a loaded value, before it is compared with the stored one. An equal value may have been deleted on the other
+    /// replicas, so their receipts must stop covering it although nothing is stored.
+    pub(super) fn expect_load(&self, partition: u16, time: u64) {
+        let Some(mut book) = self.book().filter(|book| book.partitions().contains(&partition)) else {
+            return;
+        };
+        let (sealed, oldest) = (book.sealed, Checkpoint::before(time));
+        if oldest < sealed && !inject!(self, late_values_are_covered) {
+            book.needed = book.needed.max(sealed.plus(1));
+            if book.change(partition, |lineage| lineage.note_late(sealed, oldest, None)) {
+                self.log_lineages(&mut book, &[partition]);
+            }
+        }
+    }
+
     /// The part of [`Self::expect_copies`] that must precede all pages that are stored in parallel.
     pub(super) fn seal_for_copies(&self, source: &Statement) {
         drop(self.sealed_book(source.checkpoint()));

@@ -74,6 +74,8 @@ impl Shard {
         record: &Record<'_>,
     ) -> Written {
         if record.value.is_some() && record.version < old.header.version {
+            // A duplicate counts again. The tallies must be compared before a reload elsewhere can cancel that out.
+            self.intake.newest = self.intake.newest.max(self.intake.sealed);
             self.count_value(place.slot, record.version, || {
                 hash_of(key, &Header::of(place.slot, key, record).meta())
             });
