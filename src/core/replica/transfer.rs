@@ -159,6 +159,7 @@ impl Pull {
     pub fn take_receipts(
         &self,
         replica: &Replica,
+        is_fallback: &dyn Fn(u16) -> bool,
         mut each: impl FnMut(Match, Checkpoint, Option<(u64, u64)>),
     ) {
         let Some(first) = &self.first else { return };
@@ -174,7 +175,7 @@ impl Pull {
             );
             matches.push(found);
         }
-        replica.take_receipts(&matches, first.checkpoint(), Some(first));
+        replica.take_receipts(&matches, first.checkpoint(), Some(first), is_fallback);
     }
 
     /// Its partitions.

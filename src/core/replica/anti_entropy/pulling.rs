@@ -339,7 +339,8 @@ impl Partner {
     fn finish(&mut self, local: &Local, turn: &mut Turn<'_>, index: u16, running: &Running) {
         let mut covered = Vec::new();
         self.has_failed = false;
-        running.pull.take_receipts(&local.replica, |found, until, tallies| {
+        let is_fallback = |partition| !turn.view.is_replica_of(partition, index);
+        running.pull.take_receipts(&local.replica, &is_fallback, |found, until, tallies| {
             if let Some(item) = self.items.get_mut(&found.partition) {
                 item.tallied.advance(found, until, tallies);
             }

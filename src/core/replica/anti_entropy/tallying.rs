@@ -251,7 +251,7 @@ impl Partner {
             }
         }
         if is_equal && !inject!(local.replica, tallies_give_no_receipts) {
-            local.replica.take_receipts(&matches, checkpoint, None);
+            local.replica.take_receipts(&matches, checkpoint, None, &|_| false);
         }
     }
 
@@ -280,7 +280,7 @@ impl Partner {
                 differing.push(partition);
             }
         }
-        local.replica.take_receipts(&matches, checkpoint, Some(statement));
+        local.replica.take_receipts(&matches, checkpoint, Some(statement), &|_| false);
         differing
     }
 }

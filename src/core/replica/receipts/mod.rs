@@ -155,16 +155,26 @@ impl Replica {
     }
 
     /// Takes receipts for the copies that have had no loss since their comparison, and inherits those of a statement.
-    pub(super) fn take_receipts(&self, matches: &[Match], until: Checkpoint, statement: Option<&Statement>) {
+    /// `is_fallback` says whether the member holds a partition only in place of a replica.
+    pub(super) fn take_receipts(
+        &self,
+        matches: &[Match],
+        until: Checkpoint,
+        statement: Option<&Statement>,
+        is_fallback: &dyn Fn(u16) -> bool,
+    ) {
         let Some(mut book) = self.book() else { return };
         let valid: Vec<_> = matches.iter().filter(|it| book.lineage(it.partition).copy() == it.own).collect();
         let mut new = Table::default();
-        valid.iter().for_each(|it| new.insert(it.partition, it.theirs, until));
+        valid.iter().for_each(|it| new.insert(it.partition, it.theirs, until, is_fallback(it.partition)));
         if let Some(statement) = statement.filter(|_| !inject!(self, receipts_are_not_inherited)) {
             new.0.extend(statement.receipts_for(valid.iter().map(|it| it.partition)).limited_to(until));
             book.untracked_until = book.untracked_until.max(statement.untracked_until());
         }
         new.0.retain(|row| book.table.raise(row.clone()));
+        if inject!(self, fallback_receipts_displace_others) {
+            book.table.0.iter_mut().for_each(|row| row.is_expendable = false);
+        }
         book.untracked_until = book.untracked_until.max(book.table.trim());
         if !new.0.is_empty() {
             self.log_if_room(&mut book, &Note::Raised(new));

@@ -154,10 +154,12 @@ impl Replica {
             CopyId(xxh3_64([writer.0, latest, entries as u64].map(u64::to_le_bytes).as_flattened()));
         let (run, mut own) = (book.run, Table::default());
         for (&partition, stored) in replayed.lineages.range(book.partitions()) {
-            own.insert(partition, stored.copy(), replayed.sealed);
+            // A fallback replica has no receipts of its own.
+            let is_fallback = replayed.table.of(partition).next().is_none();
+            own.insert(partition, stored.copy(), replayed.sealed, is_fallback);
             let (log, length) = log_prefix(stored.copy(), page);
-            own.insert(partition, log, length);
-            own.insert(partition, log.log_end(), end);
+            own.insert(partition, log, length, true);
+            own.insert(partition, log.log_end(), end, true);
             book.change(partition, |lineage| {
                 lineage.clone_from(stored);
                 lineage.restart(directory, end);
@@ -171,7 +173,12 @@ impl Replica {
         let has_lost_values = is_salvaged || 0 < self.purged_until();
         if !has_lost_values || inject!(self, losses_keep_receipts) {
             let held: PartitionSet = self.partitions_held().into_iter().collect();
-            own.0.push(Receipt { copy: directory, until: end, partitions: held.clone() });
+            own.0.push(Receipt {
+                copy: directory,
+                until: end,
+                partitions: held.clone(),
+                is_expendable: true,
+            });
             // Other members list every partition that has a receipt, so those that this node never had get none.
             let is_unused = |it: &u16| !held.contains(*it) && replayed.table.of(*it).next().is_none();
             own.void(&book.partitions().filter(is_unused).collect());

@@ -5,23 +5,52 @@
 
 use super::CopyId;
 use crate::peer::PartitionSet;
+use crate::sorted::{CompactSort, VecMap, VecSet};
 use crate::storage::tally::Checkpoint;
 use serde::{Deserialize, Serialize};
 
 /// The limits of a table, which must fit into a log entry. Above them the oldest receipts are dropped.
 const ROWS_MAX: usize = 512;
 const BYTES_MAX: usize = 128 << 10;
+/// Expendable receipts get the rows that the others leave, and at least this many.
+const EXPENDABLE_ROWS_MIN: usize = 128;
+/// The IDs of one process's copies differ by less than this, and those of two processes almost never do.
+const LOSSES_MAX: u64 = 1 << 32;
 
 /// This node's copies of some partitions have received every value that another copy had at a checkpoint.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Receipt {
     pub(super) copy: CopyId,
     pub(super) until: Checkpoint,
     pub(super) partitions: PartitionSet,
+    /// It covers only a few values that no other receipt does: those of a fallback replica, or of a backup of a directory.
+    #[serde(skip)]
+    pub(super) is_expendable: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<Receipt>", into = "Vec<Receipt>")]
 pub(super) struct Table(pub(super) Vec<Receipt>);
+
+/// In the log and on the wire, the expendable rows follow an empty one, which release 0.4.0 ignores.
+impl From<Table> for Vec<Receipt> {
+    fn from(table: Table) -> Self {
+        let (mut expendable, mut rows): (Self, Self) = table.0.into_iter().partition(|row| row.is_expendable);
+        rows.extend((!expendable.is_empty()).then(Receipt::default));
+        rows.append(&mut expendable);
+        rows
+    }
+}
+
+impl From<Vec<Receipt>> for Table {
+    fn from(mut rows: Vec<Receipt>) -> Self {
+        if let Some(separator) = rows.iter().position(|row| *row == Receipt::default()) {
+            rows.remove(separator);
+            rows[separator..].iter_mut().for_each(|row| row.is_expendable = true);
+        }
+        Self(rows)
+    }
+}
 
 impl Table {
     /// Raises the receipts of some partitions. Returns whether any was lower.
@@ -33,21 +62,46 @@ impl Table {
             return false;
         }
         for row in self.0.iter_mut().filter(|row| row.copy == new.copy) {
-            if row.until == new.until {
+            if (row.until, row.is_expendable) == (new.until, new.is_expendable) {
                 new.partitions.add_all(&row.partitions);
             }
             row.partitions.remove_all(&new.partitions);
         }
+        self.demote_predecessors(&new);
         self.0.retain(|row| !row.partitions.is_empty());
         self.0.push(new);
         true
     }
 
+    /// Makes the receipts for a process's earlier copies expendable. A full node starts a new copy with each refused overwrite.
+    fn demote_predecessors(&mut self, new: &Receipt) {
+        let precedes = |row: &&mut Receipt| {
+            !row.is_expendable && (1..LOSSES_MAX).contains(&new.copy.0.wrapping_sub(row.copy.0))
+        };
+        let mut demoted = Vec::new();
+        for row in self.0.iter_mut().filter(|_| !new.is_expendable).filter(precedes) {
+            let mut shared = row.partitions.clone();
+            row.partitions.remove_all(&new.partitions);
+            shared.remove_all(&row.partitions);
+            demoted.push(Receipt { partitions: shared, is_expendable: true, ..*row });
+        }
+        self.0.append(&mut demoted);
+    }
+
     /// Adds the receipt of a partition that has none for this copy.
-    pub(super) fn insert(&mut self, partition: u16, copy: CopyId, until: Checkpoint) {
-        match self.0.iter_mut().find(|row| (row.copy, row.until) == (copy, until)) {
+    pub(super) fn insert(&mut self, partition: u16, copy: CopyId, until: Checkpoint, is_expendable: bool) {
+        match self
+            .0
+            .iter_mut()
+            .find(|row| (row.copy, row.until, row.is_expendable) == (copy, until, is_expendable))
+        {
             Some(row) => row.partitions.extend([partition]),
-            None => self.0.push(Receipt { copy, until, partitions: [partition].into_iter().collect() }),
+            None => self.0.push(Receipt {
+                copy,
+                until,
+                partitions: [partition].into_iter().collect(),
+                is_expendable,
+            }),
         }
     }
 
@@ -83,15 +137,40 @@ impl Table {
         Self(self.0.iter().map(renumber).filter(|row| !row.partitions.is_empty()).collect())
     }
 
-    /// Enforces the limits, and returns the newest receipt that this drops.
+    /// Enforces the limits, and returns the newest receipt that this drops, unless that is expendable.
     pub(super) fn trim(&mut self) -> Checkpoint {
-        let bytes = |rows: &[Receipt]| rows.iter().map(|row| row.partitions.as_bytes().len()).sum::<usize>();
-        let mut dropped = Checkpoint::ZERO;
-        while (ROWS_MAX < self.0.len() || BYTES_MAX < bytes(&self.0))
-            && let Some(oldest) = (0..self.0.len()).min_by_key(|at| self.0[*at].until)
-        {
-            dropped = self.0.remove(oldest).until;
+        let (mut bytes, mut rows) =
+            (self.0.iter().map(|row| row.partitions.as_bytes().len()).sum::<usize>(), self.0.len());
+        if rows <= ROWS_MAX && bytes <= BYTES_MAX {
+            return Checkpoint::ZERO;
         }
+        // The receipt for a log's length has the age of that for its end, and must not outlast it.
+        let ends: VecMap<u64, Checkpoint> =
+            self.0.iter().map(|row| (row.copy.log_end().0, row.until)).collect();
+        self.0.compact_sort_by_key(|row| {
+            (!row.is_expendable, ends.get(&row.copy.0).map_or(row.until, |end| row.until.max(*end)))
+        });
+        let mut expendable = self.0.iter().filter(|row| row.is_expendable).count();
+        let (mut dropped, mut logs) = (Checkpoint::ZERO, VecSet::new());
+        self.0.retain(|row| {
+            let has_too_many = if row.is_expendable {
+                ROWS_MAX < rows && EXPENDABLE_ROWS_MIN < expendable
+            } else {
+                ROWS_MAX < rows - expendable
+            };
+            if !has_too_many && bytes <= BYTES_MAX {
+                return true;
+            }
+            (rows, bytes) = (rows - 1, bytes - row.partitions.as_bytes().len());
+            if row.is_expendable {
+                expendable -= 1;
+            } else {
+                dropped = dropped.max(row.until);
+            }
+            logs.insert(row.copy.log_end().0);
+            false
+        });
+        self.0.retain(|row| !logs.contains(&row.copy.0));
         dropped
     }
 }
@@ -105,6 +184,7 @@ mod tests {
             copy: CopyId(copy),
             until: Checkpoint(until),
             partitions: partitions.iter().copied().collect(),
+            is_expendable: false,
         }
     }
 

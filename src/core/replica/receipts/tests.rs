@@ -46,7 +46,7 @@ fn pull_while(target: &Replica, source: &Replica, at: u32, meanwhile: impl Fn())
         meanwhile();
     }
     assert!(matches!(step, Step::Done));
-    pull.take_receipts(target, |_, _, _| {});
+    pull.take_receipts(target, &|_| false, |_, _, _| {});
 }
 
 pub(in crate::replica) fn pull(target: &Replica, source: &Replica, at: u32) {
