@@ -345,7 +345,7 @@ const NODE_LAYERS: [&str; 10] = [
     "backups fencing hints horizon local_capacity unreadable",
     "metadata",
     "member_reports floors",
-    "items planner tombstone_gc",
+    "items planner retention tombstone_gc",
     "idle_sweeps vouching watchdog",
     "catch_up repair",
     "status",

@@ -57,6 +57,8 @@ struct Report {
     has_wan_slow_start: bool,
     unready: Option<String>,
     fallbacks: Vec<&'static str>,
+    /// It lacks receipts for an absent or older member, or has pruned values without them.
+    prunes_by_contact: bool,
     is_disk_full: bool,
     has_refused_space: bool,
     is_listener_bottleneck: bool,
@@ -242,6 +244,8 @@ impl Report {
             has_wan_slow_start: stats["wan_slow_start"] == true,
             unready: sentence(&stats["unready"]),
             fallbacks: fallbacks::parse(stats),
+            prunes_by_contact: stats["receipts_missing"] == true
+                || Some(0) < stats["counters"]["values_pruned_by_contact"].as_u64(),
             wiped_replica: stats["wiped_replica"].as_str().and_then(|address| address.parse().ok()),
             has_refused_space: stats["counters"]["refused_space"].as_u64().is_some_and(|count| 0 < count),
             is_disk_full: stats["disk"]["full"] == true || stats["strict"]["backups"]["log_full"] == true,

@@ -32,6 +32,20 @@ fn at(seconds: u64) -> Duration {
 }
 
 #[test]
+fn pruning_without_receipts_is_a_note_and_no_problem() {
+    for (is_missing, pruned, is_noted) in [(false, 0, false), (true, 0, true), (false, 1, true)] {
+        let mut sheet = Sheet::default();
+        let answer = answer(0, |stats| {
+            stats["receipts_missing"] = is_missing.into();
+            stats["counters"]["values_pruned_by_contact"] = pruned.into();
+        });
+        sheet.add(at(1), address(1), [(listed(1, true), answer)].into());
+        assert_eq!(sheet.health().pruning_note().is_some(), is_noted);
+        assert_eq!(sheet.health().warnings(), []);
+    }
+}
+
+#[test]
 fn a_fallback_is_a_note_and_no_problem() {
     let mut sheet = Sheet::default();
     let answer = answer(0, |stats| stats["fallbacks"] = ["send-segments=off", "unknown"].into());

@@ -125,6 +125,8 @@ pub const TRACKING_SINCE: u8 = 9;
 pub const RECENT_CHANGES_SINCE: u8 = 9;
 /// The first version whose nodes accept cluster tags from clients.
 pub const CLUSTER_TAGS_SINCE: u8 = 9;
+/// Since this version members retain the tombstones that no receipt covers, and answer for them (bulk requests 43 and 44).
+pub const RETAINED_TOMBSTONES_SINCE: u8 = 10;
 
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +139,7 @@ pub struct FrameVersions {
 
 impl FrameVersions {
     /// Those of this release.
-    pub const OWN: Self = Self { oldest: 1, newest: 9 };
+    pub const OWN: Self = Self { oldest: 1, newest: 10 };
 
     #[inline]
     fn has(self, version: u8) -> bool {

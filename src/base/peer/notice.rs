@@ -96,6 +96,13 @@ pub enum Notice {
     BurstProbe(u64, Vec<u8>),
     /// The answer to the [`Notice::BurstProbe`] with this token.
     BurstEcho(u64),
+    /// Since version 10: the sender retains tombstones, which a member that is syncing should copy.
+    Retaining {
+        /// Each absent member, with the version times that it may have without a receipt.
+        windows: Vec<(u64, std::ops::Range<u64>)>,
+        /// Whether there is anything to copy yet.
+        has_entries: bool,
+    },
 }
 
 /// A member's statement that it lacks no old write, and has none to deliver to a member that is present.

@@ -3,6 +3,7 @@
 use super::current_view::CurrentView;
 use super::foundation::Foundation;
 use super::metadata::Metadata;
+use super::retention::Retention;
 use super::watchdog::Watchdog;
 use crate::cluster::Turn;
 use crate::outbox::Outbox;
@@ -25,11 +26,17 @@ pub struct RepairDriver {
     reconciler: Arc<Reconciler>,
     strict: Option<Arc<Strict>>,
     metadata: Arc<Metadata>,
+    retention: Arc<Retention>,
     watchdog: Arc<Watchdog>,
 }
 
 impl RepairDriver {
-    pub(super) fn new(base: &Foundation, metadata: &Arc<Metadata>, watchdog: &Arc<Watchdog>) -> Self {
+    pub(super) fn new(
+        base: &Foundation,
+        metadata: &Arc<Metadata>,
+        retention: &Arc<Retention>,
+        watchdog: &Arc<Watchdog>,
+    ) -> Self {
         Self {
             view: Arc::clone(&base.view),
             states: Arc::clone(&base.states),
@@ -38,6 +45,7 @@ impl RepairDriver {
             reconciler: Arc::clone(&base.reconciler),
             strict: base.strict.clone(),
             metadata: Arc::clone(metadata),
+            retention: Arc::clone(retention),
             watchdog: Arc::clone(watchdog),
         }
     }
@@ -59,6 +67,7 @@ impl RepairDriver {
         let Some(strict) = self.strict.as_deref() else {
             let (cluster, has_departures) =
                 self.metadata.read(|persisted| (persisted.cluster, !persisted.departed.is_empty()));
+            self.retention.continue_copy(turn);
             self.reconciler.check_reports(turn);
             let is_checking = self.reconciler.check_returns(turn, cluster);
             let verdict = self.anti_entropy.tick(turn, is_checking);
@@ -110,6 +119,7 @@ impl RepairDriver {
         match self.strict.as_deref() {
             Some(strict) => strict.on_bulk(turn, ticket, response),
             None => {
+                self.retention.on_bulk(turn, ticket, response);
                 self.reconciler.on_bulk(turn, ticket, response);
                 self.anti_entropy.on_bulk(turn, ticket, response);
             }

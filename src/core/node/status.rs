@@ -14,6 +14,7 @@ use super::member_reports::MemberReports;
 use super::metadata::Metadata;
 use super::planner::LayoutPlanner;
 use super::repair::RepairDriver;
+use super::retention::Retention;
 use super::watchdog::Watchdog;
 use crate::clock::{ClockHealth, HybridClock};
 use crate::cluster::MemberState;
@@ -147,6 +148,10 @@ pub struct NodeState {
     pub cold_keys: usize,
     /// Deleted keys that await GC.
     pub tombstones: usize,
+    /// Those of the tombstones that are kept beyond GC, for absent members.
+    pub retained_tombstones: usize,
+    /// A returning member may have to prune by contact times.
+    pub lacks_receipts: bool,
     /// The number and bytes of hints.
     pub hints: (usize, usize),
     /// Writes and reads that wait for other members.
@@ -176,6 +181,7 @@ pub struct StatusReporter {
     capacity: Arc<LocalCapacity>,
     backups: Arc<BackupService>,
     metadata: Arc<Metadata>,
+    retention: Arc<Retention>,
     member_reports: Arc<MemberReports>,
     planner: Arc<LayoutPlanner>,
     watchdog: Arc<Watchdog>,
@@ -202,6 +208,7 @@ impl StatusReporter {
         capacity: &Arc<LocalCapacity>,
         backups: &Arc<BackupService>,
         metadata: &Arc<Metadata>,
+        retention: &Arc<Retention>,
         member_reports: &Arc<MemberReports>,
         planner: &Arc<LayoutPlanner>,
         watchdog: &Arc<Watchdog>,
@@ -222,6 +229,7 @@ impl StatusReporter {
             capacity: Arc::clone(capacity),
             backups: Arc::clone(backups),
             metadata: Arc::clone(metadata),
+            retention: Arc::clone(retention),
             member_reports: Arc::clone(member_reports),
             planner: Arc::clone(planner),
             watchdog: Arc::clone(watchdog),
@@ -272,6 +280,7 @@ impl StatusReporter {
             };
             KnownMember { address: member.address, doing, usual_read: member.peer.usual_read.get() }
         };
+        let retained_tombstones = self.replica.retained.count();
         NodeState {
             memory_bytes: (self.capacity.used_bytes(&usage), self.budget.limit_bytes()),
             allocated_bytes: self.budget.used_bytes(),
@@ -281,7 +290,9 @@ impl StatusReporter {
             clock: self.clock.health(),
             keys: usage.keys,
             cold_keys: usage.cold_keys,
-            tombstones: usage.tombstones,
+            tombstones: usage.tombstones + retained_tombstones,
+            retained_tombstones,
+            lacks_receipts: self.retention.lacks_receipts(self.view.last_tick()),
             hints: self.replica.hints.usage(),
             in_progress: self.requests.in_progress(),
             syncing: (backlog.syncing, backlog.owned),

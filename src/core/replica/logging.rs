@@ -17,7 +17,7 @@ impl Replica {
     }
 
     /// See [`Log::admits_bookkeeping`].
-    pub(super) fn admits_bookkeeping(&self) -> bool {
+    pub(crate) fn admits_bookkeeping(&self) -> bool {
         self.log.as_ref().is_none_or(|log| log.admits_bookkeeping())
     }
 

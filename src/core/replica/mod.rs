@@ -38,6 +38,7 @@ use crate::inject::Bugs;
 use crate::limits::Limits;
 use crate::log::Log;
 use crate::storage::digest::{ALL_LEAVES, Digest};
+use crate::storage::retained::RetainedTombstones;
 use crate::storage::{Budget, Cursor, Engine, Meta, PartitionSize, Scan, Usage, Visitor};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
@@ -72,6 +73,8 @@ pub struct Replica {
     pub proofs: proofs::Proofs,
     /// Whose values they have received.
     pub receipts: receipts::Receipts,
+    /// The collected tombstones that no receipt replaces.
+    pub retained: Arc<RetainedTombstones>,
     /// When its items expire.
     pub expiry: Expiry,
     /// The eviction floor.
@@ -118,6 +121,7 @@ impl Replica {
             completeness: Completeness::default(),
             proofs: proofs::Proofs::default(),
             receipts: receipts::Receipts::default(),
+            retained: Arc::default(),
             expiry: Expiry::new(true),
             eviction: Eviction::default(),
             numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),

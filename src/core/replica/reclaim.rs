@@ -167,6 +167,12 @@ impl Replica {
         self.engine.set_departures(departures);
     }
 
+    /// [Retains](crate::storage::retained) the tombstones of the keys that have a version in one of these windows.
+    pub(crate) fn retain_tombstones_for(&self, windows: &[Range<u64>]) {
+        self.retained.set_windows(windows, self.memory_bytes());
+        self.engine.retain_tombstones_in(&self.retained);
+    }
+
     /// See [`Horizons::goes_by_age`].
     pub(super) fn collects_by_age(&self) -> bool {
         self.gc.goes_by_age.load(Relaxed)
@@ -214,6 +220,7 @@ impl Replica {
     /// Drops a record as if its tombstone had been collected. Returns whether it was still there.
     pub(super) fn purge(&self, partition: u16, key: &Key, version: Version) -> bool {
         self.note_purged(version.time);
+        self.retained.on_collected(partition, key.as_bytes(), version.time);
         self.engine.undo(partition, key, version)
     }
 

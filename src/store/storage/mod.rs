@@ -7,6 +7,7 @@ pub mod chunks;
 mod cold;
 pub mod digest;
 pub mod ram;
+pub mod retained;
 pub mod siblings;
 pub mod tally;
 mod tombstone;
@@ -19,6 +20,7 @@ use crate::log::SegmentBytes;
 use digest::Digest;
 use siblings::Siblings;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use violet_client::{Key, Value};
 
@@ -365,6 +367,9 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// For each absent member, sets the version times in which it may have received only some writes. A new period must end
     /// after every stored version.
     fn set_departures(&self, departures: &[Range<u64>]);
+
+    /// Reports replaced versions and collected tombstones to a table. Call it after each change of the table's windows.
+    fn retain_tombstones_in(&self, table: &Arc<retained::RetainedTombstones>);
 
     /// Log compaction: appends again those records of one page of a partition whose last log entry is of this epoch.
     /// Returns where to continue, or `None` at the end.

@@ -53,7 +53,13 @@ fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), 
     let too_few = missing.map(|(placed, wanted)| {
         format!("too few members for all replicas, so each key has {placed} of {wanted}")
     });
-    let notes = [too_few, note_on_sites(health), health.slow_start_note(), health.tuning_note()];
+    let notes = [
+        too_few,
+        note_on_sites(health),
+        health.slow_start_note(),
+        health.tuning_note(),
+        health.pruning_note(),
+    ];
     let notes = Vec::from_iter(
         notes.into_iter().flatten().chain(health.fallback_notes()).chain(health.access_notes()),
     );

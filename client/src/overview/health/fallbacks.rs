@@ -1,4 +1,4 @@
-//! Notes on the settings that members have changed by themselves, because their system or network failed a test.
+//! Notes on the members' fallbacks: settings that they changed because a self-test failed, and pruning without receipts.
 
 use serde_json::Value;
 
@@ -27,5 +27,15 @@ impl Health {
             Some(format!("{finding} on {members}; the fallback {setting} is in use, which is slower"))
         };
         FALLBACKS.iter().filter_map(note).collect()
+    }
+
+    /// A note if contact times decide which keys a returning member drops.
+    #[must_use]
+    pub fn pruning_note(&self) -> Option<String> {
+        let members = self.affected(|report| report.prunes_by_contact.then(String::new))?;
+        Some(format!(
+            "pruning falls back to contact times on {members}, because a member ran 0.3.0 or older, or receipts were \
+             dropped for their age; a long absence can bring back deleted keys"
+        ))
     }
 }

@@ -100,6 +100,8 @@ pub enum Topic {
     Delivery,
     /// The tallies of its copies.
     Receipts,
+    /// Its retained tombstones.
+    Retained,
     /// A partition transfer or listing, after one has failed.
     Transfer,
 }

@@ -91,6 +91,7 @@ impl StatusReporter {
         let view = self.view.load();
         let backlog = self.repairs.backlog();
         let (redundancy, clock) = (self.redundancy(), self.clock.health());
+        let retained_tombstones = self.replica.retained.count();
         let mut stats = serde_json::json!({
             "address": view.member(view.me()).address.to_string(),
             "members_alive": view.alive_count(),
@@ -139,7 +140,7 @@ impl StatusReporter {
                 "site_loss_fits": self.planner.site_loss_fits(),
                 "keys": usage.keys,
                 "cold_keys": usage.cold_keys,
-                "tombstones": usage.tombstones,
+                "tombstones": usage.tombstones + retained_tombstones,
                 "payload_bytes": usage.payload_bytes,
                 "engine_bytes": usage.held_bytes,
                 "hints": hints,
@@ -179,6 +180,8 @@ impl StatusReporter {
         let without_gso = self.link.loses_bursts().then_some("send-segments=off");
         stats["fallbacks"] = self.fallbacks.get().into_iter().flatten().copied().chain(without_gso).collect();
         stats["wan_slow_start"] = self.has_wan_slow_start(&view).into();
+        stats["memory"]["retained_tombstones"] = retained_tombstones.into();
+        stats["receipts_missing"] = self.retention.lacks_receipts(self.view.last_tick()).into();
         stats["standby"] = self.planner.is_standing_by().into();
         stats["id"] = self.me.to_string().into();
         stats["rollback_possible"] =

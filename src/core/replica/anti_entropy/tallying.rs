@@ -11,6 +11,7 @@ use super::pulling::{IN_FLIGHT_MAX, usable_index};
 use super::{AntiEntropy, Item, Local, Partner, State};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
+use crate::ids::MemberId;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::receipts::{CopyId, Match, Purpose, Statement};
@@ -346,6 +347,17 @@ impl AntiEntropy {
             }
         }
         Some(())
+    }
+
+    /// About the checkpoint before which this node's receipts cover a member's values, and whether they do so for every shared
+    /// partition. `None` without any receipt for the member's process.
+    pub fn receipts_cover(&self, member: MemberId) -> Option<(Checkpoint, bool)> {
+        let state = self.state.lock();
+        let shared = state.partners.get(&member)?.items.iter().filter(|(it, _)| state.owned.contains(it));
+        let (taken, missing): (Vec<_>, Vec<_>) = shared
+            .map(|(it, item)| (*it, item.tallied.until))
+            .partition(|(_, until)| Checkpoint::ZERO < *until);
+        Some((self.local.replica.estimate_cover(&taken)?, missing.is_empty()))
     }
 }
 

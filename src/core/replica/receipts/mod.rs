@@ -17,7 +17,7 @@ mod table;
 pub(super) mod tests;
 
 pub use statement::{Purpose, STATEMENT_BYTES_MAX, Statement, Wrapped};
-pub use stored::{ReplayedReceipts, salvage_note};
+pub use stored::{ReplayedReceipts, annex_of, salvage_note};
 
 use super::Replica;
 use crate::peer::{PartitionSet, transfer};
@@ -59,6 +59,8 @@ struct Book {
     table: Table,
     /// By partition.
     lineages: Vec<Arc<Lineage>>,
+    /// [`Replica::reloaded_until`], by partition.
+    reloaded_until: Vec<Checkpoint>,
     /// The copies whose current ID another member may know.
     published: PartitionSet,
     /// The sealed checkpoint in the log; `None` until the log has this process's state.
@@ -86,7 +88,12 @@ impl Receipts {
     pub fn new(partitions: u16, seed: u64) -> Self {
         let run = CopyId(xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()));
         let lineage = Arc::new(Lineage::new(run));
-        let book = Book { run, lineages: vec![lineage; partitions.into()], ..Book::default() };
+        let book = Book {
+            run,
+            lineages: vec![lineage; partitions.into()],
+            reloaded_until: vec![Checkpoint::ZERO; partitions.into()],
+            ..Book::default()
+        };
         Self(Some(Mutex::new(book)))
     }
 }
@@ -98,6 +105,13 @@ impl Book {
 
     fn partitions(&self) -> std::ops::Range<u16> {
         0..self.lineages.len() as u16
+    }
+
+    /// Records that a load or a transfer brings old values, which a receipt must cover soon.
+    fn note_old_values(&mut self, partition: u16) {
+        self.needed = self.needed.max(self.sealed.plus(1));
+        // The sealed checkpoint is less than two behind cluster time.
+        self.reloaded_until[usize::from(partition)] = self.sealed.plus(2);
     }
 
     /// Changes a lineage, and returns whether it differs now.
@@ -210,7 +224,7 @@ impl Replica {
         };
         let (sealed, oldest) = (book.sealed, Checkpoint::before(time));
         if oldest < sealed && !inject!(self, late_values_are_covered) {
-            book.needed = book.needed.max(sealed.plus(1));
+            book.note_old_values(partition);
             if book.change(partition, |lineage| lineage.note_late(sealed, oldest, None)) {
                 self.log_lineages(&mut book, &[partition]);
             }
@@ -248,7 +262,7 @@ impl Replica {
                     lineage.inherit(source, until.min(sealed));
                 }
             });
-            book.needed = book.needed.max(sealed.plus(1));
+            book.note_old_values(partition);
             changed.extend(differs.then_some(partition));
         }
         self.log_lineages(&mut book, &changed);
@@ -292,6 +306,18 @@ impl Replica {
         let previous = Checkpoint::before(time);
         let next = Some(previous.plus(1)).filter(|_| !inject!(self, late_values_hide_between_checkpoints));
         next.into_iter().chain([previous]).filter_map(bound).map(Checkpoint::time).fold(time, u64::min)
+    }
+
+    /// After this checkpoint, no `load` has brought an old value into a partition, directly or through a transfer.
+    pub(super) fn reloaded_until(&self, partition: u16) -> Checkpoint {
+        self.book().map_or(Checkpoint::MAX, |book| book.reloaded_until[usize::from(partition)])
+    }
+
+    /// The checkpoint before which these receipts for another copy cover its values, if it has had the same late values as the
+    /// local copy. Each receipt is a partition with its checkpoint.
+    pub(super) fn estimate_cover(&self, receipts: &[(u16, Checkpoint)]) -> Option<Checkpoint> {
+        let book = self.sealed_book(Checkpoint::ZERO)?;
+        receipts.iter().map(|(partition, until)| book.lineage(*partition).unchanged_since(*until)).min()
     }
 
     /// The partitions for which this node has any receipt, or from which another copy may descend.

@@ -46,6 +46,17 @@ pub fn salvage_note() -> Vec<u8> {
     encode(&Note::Salvaged, Vec::new())
 }
 
+/// An empty [`Note::Raised`], and a byte that is no padding. Release 0.4.0 ignores what follows a note, but takes an unknown note
+/// for damage.
+const ANNEX_PREFIX: [u8; 3] = [3, 0, 1];
+
+/// The bytes that [`Replica::log_annex`] has put into an entry, with the entry's padding.
+#[must_use]
+pub fn annex_of<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
+    let Entry::Receipts { note } = *entry else { return None };
+    note.strip_prefix(&ANNEX_PREFIX)
+}
+
 /// The state according to the log entries so far.
 #[derive(Debug, Default)]
 pub struct ReplayedReceipts {
@@ -143,6 +154,7 @@ impl Replica {
         let is_salvaged = is_salvaged || replayed.is_copy;
         let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
         let Some(mut book) = self.sealed_book(end) else { return };
+        book.reloaded_until.fill(Checkpoint::before(latest));
         if replayed.partitions != Some(book.partitions().end) {
             replayed = ReplayedReceipts { untracked_until: end, ..ReplayedReceipts::default() };
         }
@@ -236,9 +248,27 @@ impl Replica {
         }
     }
 
+    /// Logs state that all earlier releases skip.
+    pub(crate) fn log_annex(&self, state: &impl Serialize) {
+        if self.keeps_data() {
+            self.note(&Entry::Receipts { note: &encode(state, ANNEX_PREFIX.to_vec()) });
+        }
+    }
+
     pub(super) fn log_note(&self, note: &Note) {
         if self.keeps_data() {
             self.note(&Entry::Receipts { note: &encode(note, Vec::new()) });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_annex_reads_as_a_note_that_changes_nothing() {
+        let note = encode(&"annex", ANNEX_PREFIX.to_vec());
+        assert!(matches!(postcard::from_bytes(&note), Ok(Note::Raised(table)) if table.0.is_empty()));
     }
 }

@@ -205,6 +205,32 @@ mod tests {
     }
 
     #[test]
+    fn expendable_receipts_displace_no_other_even_after_a_restart() {
+        for (others, kept) in [(10, ROWS_MAX), (ROWS_MAX, ROWS_MAX + EXPENDABLE_ROWS_MIN)] {
+            let row =
+                |at: usize| Receipt { is_expendable: others < at, ..receipt(at as u64, at as u32, &[0]) };
+            let bytes =
+                postcard::to_extend(&Table((1..=1_000).rev().map(row).collect()), Vec::new()).unwrap();
+            let mut table: Table = postcard::from_bytes(&bytes).unwrap();
+            assert_eq!((table.trim(), table.0.len()), (Checkpoint::ZERO, kept));
+            assert!([1, others, 1_000].iter().all(|at| table.0.contains(&row(*at))));
+            let in_older_release: Vec<Receipt> = postcard::from_bytes(&bytes).unwrap();
+            assert_eq!(Table(in_older_release).of(0).count(), 1_000);
+        }
+    }
+
+    #[test]
+    fn a_replica_that_keeps_losing_values_displaces_no_receipt() {
+        let absent = receipt(7 << 40, 1, &[0]);
+        let mut table = Table(vec![absent.clone()]);
+        for losses in 2..600 {
+            table.raise(receipt(losses.into(), losses, &[0]));
+            assert_eq!(table.trim(), Checkpoint::ZERO);
+        }
+        assert!(table.0.contains(&absent));
+    }
+
+    #[test]
     fn above_its_limits_a_table_drops_the_oldest_receipts() {
         for (partition, kept) in [(0, ROWS_MAX), (16_383, BYTES_MAX / 2_048)] {
             let mut table = Table((1..=600).rev().map(|at| receipt(at.into(), at, &[partition])).collect());

@@ -17,10 +17,12 @@ mod returns;
 mod salvage;
 #[cfg(test)]
 mod tests;
+mod uncovered;
 
 pub use absences::Absence;
 pub use directory::{StoredDirectory, missed_since};
 pub use listing::answer;
+pub use uncovered::look_up;
 
 use super::Replica;
 use super::state::ReplicaStates;

@@ -2,18 +2,22 @@
 //!
 //! Invariant: a value is dropped only against a completed [`Listing`] that lacks it, from a copy whose
 //! [receipts](crate::replica::receipts) cover it. A value that the voucher has stays, so two members can prune against each other.
+//! The voucher is asked about each [uncovered](super::uncovered) value.
 //!
 //! Older releases keep no receipts. Where one was involved and no receipt applies, the voucher's own last contact decides.
 
 use super::listing::{Format, Lister, Listing};
+use super::uncovered::Uncovered;
 use super::{DEPARTURE_MARGIN, Local, able_to_list};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
 use crate::events::Level;
 use crate::ids::{Generation, MemberId};
+use crate::metrics::Metric;
+use crate::outbox::Outbox;
 use crate::peer::progress::Impairment;
 use crate::peer::transfer::Listed;
-use crate::peer::{NOTICES_SINCE, PRUNING_SINCE, PartitionSet, RECEIPTS_SINCE};
+use crate::peer::{NOTICES_SINCE, PRUNING_SINCE, PartitionSet, RECEIPTS_SINCE, RETAINED_TOMBSTONES_SINCE};
 use crate::replica::unreplicated::Period;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::{Cursor, Meta, Scan};
@@ -46,6 +50,9 @@ pub(super) struct Voucher {
     lister: Lister,
     /// The partitions to list again under [`Assumed`], because it has no receipt for them.
     unreceipted: Vec<u16>,
+    /// Its release answers for `uncovered` values. They are asked for before the listing continues.
+    retains_tombstones: bool,
+    uncovered: Uncovered,
 }
 
 /// A comparison with one voucher after the other.
@@ -99,6 +106,9 @@ impl Prune {
                 assumed,
                 lister,
                 unreceipted: Vec::new(),
+                retains_tombstones: local.link.speaks(peer, RETAINED_TOMBSTONES_SINCE)
+                    && !inject!(local.replica, tombstones_are_not_retained),
+                uncovered: Uncovered::default(),
             });
         }
     }
@@ -124,7 +134,7 @@ impl Prune {
 
     /// Does a bounded amount of work, and returns whether the comparison has ended.
     pub(super) fn advance(&mut self, local: &Local, turn: &mut Turn<'_>) -> bool {
-        if !self.drop_unlisted(local) {
+        if !self.drop_unlisted(local, turn.outbox) {
             return false;
         }
         while let Some(mut voucher) = self.vouchers.pop() {
@@ -132,13 +142,15 @@ impl Prune {
                 let format = Format::Origin(voucher.assumed.synced_until.as_nanos());
                 voucher.lister = Lister::new(format, voucher.unreceipted.drain(..));
             }
-            if voucher.lister.partitions().next().is_none() {
+            if voucher.lister.partitions().next().is_none() && voucher.uncovered.is_empty() {
                 continue;
             }
             let Some((index, member)) = able_to_list(turn, voucher.member).filter(|(_, member)| {
                 let is_blocked = member.peer.impairment.load() == Some(Impairment::ReplicationStalled);
                 member.peer.generation() == voucher.generation && !(is_blocked && self.is_redundant(&voucher))
             }) else {
+                voucher.unreceipted.extend(self.listings.drain(..).map(|listing| listing.partition));
+                self.scan_cursor = Cursor::default();
                 self.failed.push(voucher);
                 (self.in_flight, self.is_retrying) = (None, false);
                 continue;
@@ -146,7 +158,11 @@ impl Prune {
             if self.in_flight.is_none()
                 && (!self.is_retrying || local.link.may_ask(turn, index, Topic::Transfer))
             {
-                let request = voucher.lister.request(local.replica.limits().ranges_per_request);
+                let request = if voucher.uncovered.is_empty() {
+                    voucher.lister.request(local.replica.limits().ranges_per_request)
+                } else {
+                    voucher.uncovered.request()
+                };
                 let ticket = TICKET_MARK | (xxh3_64(&request) ^ member.id.0 ^ turn.now.as_nanos());
                 turn.outbox.ask_bulk(member.address, member.id, ticket, &request);
                 self.in_flight = Some(ticket);
@@ -173,9 +189,18 @@ impl Prune {
         response: Option<&[u8]>,
     ) {
         let is_own = self.in_flight.take_if(|own| *own == ticket).is_some();
-        let Some(Voucher { lister, assumed, .. }) = self.vouchers.last_mut().filter(|_| is_own) else {
+        let Some(Voucher { lister, assumed, uncovered, .. }) = self.vouchers.last_mut().filter(|_| is_own)
+        else {
             return;
         };
+        if !uncovered.is_empty() {
+            let dropped = response.and_then(|bytes| uncovered.on_response(local, bytes));
+            turn.outbox.count_many(Metric::ValuesPruned, dropped.unwrap_or(0));
+            self.dropped += dropped.unwrap_or(0);
+            self.is_retrying = dropped.is_none();
+            self.advance(local, turn);
+            return;
+        }
         // A voucher that prunes without receipts would drop a value of the shared past if its key were gone here.
         let may_be_pruned =
             |listed: &Listed| !listed.removed && listed.version.time <= assumed.synced_until.as_nanos();
@@ -190,10 +215,12 @@ impl Prune {
         self.advance(local, turn);
     }
 
-    /// Scans the partitions that are listed. Returns whether none is left.
-    fn drop_unlisted(&mut self, local: &Local) -> bool {
+    /// Scans the partitions that are listed. Returns whether the next request is due.
+    fn drop_unlisted(&mut self, local: &Local, outbox: &mut Outbox) -> bool {
         let (replica, mut budget) = (&local.replica, local.replica.limits().discards_per_tick);
-        while let Some((listing, voucher)) = self.listings.last().zip(self.vouchers.last_mut()) {
+        while let Some((listing, voucher)) = self.listings.last().zip(self.vouchers.last_mut())
+            && !voucher.uncovered.fills_request()
+        {
             if budget == 0 || !replica.admits_discards() {
                 return false;
             }
@@ -213,6 +240,10 @@ impl Prune {
                     replica.prune_record(partition, &key, version);
                     replica.hints.roll_back(&key, version);
                     self.dropped += 1;
+                    outbox.count(Metric::ValuesPruned);
+                    outbox.count_many(Metric::ValuesPrunedByContact, listing.statement.is_none().into());
+                } else if voucher.retains_tombstones && listing.statement.is_some() {
+                    voucher.uncovered.push(partition, key, version);
                 }
             }
             self.scan_cursor = next.unwrap_or_default();

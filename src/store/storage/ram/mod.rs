@@ -35,6 +35,7 @@ use super::{
 use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
 use crate::sorted::CompactSort;
+use crate::storage::retained::{Marker, RetainedTombstones};
 use crate::sync::{Mutex, MutexGuard};
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
@@ -413,6 +414,13 @@ impl Engine for Ram {
     fn acknowledge(&self, partition: u16, older_than: u64) -> usize {
         let (shard, slot) = self.place(partition);
         shard.lock().acknowledge(slot, older_than)
+    }
+
+    fn retain_tombstones_in(&self, table: &Arc<RetainedTombstones>) {
+        for (number, shard) in self.shards.iter().enumerate() {
+            let marker = Marker::new(table, number, self.shards.len());
+            shard.lock().set_marker(marker);
+        }
     }
 
     fn set_departures(&self, departures: &[Range<u64>]) {

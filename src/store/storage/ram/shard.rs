@@ -22,6 +22,7 @@ use crate::ids::Version;
 use crate::log::{Entry, Log};
 use crate::storage::cache_lines::prefetch;
 use crate::storage::digest::Digest;
+use crate::storage::retained::Marker;
 use crate::storage::{Meta, PartitionSize, Record, Tombstone, Usage};
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -60,6 +61,8 @@ pub(super) struct Shard {
     due_from: [u64; Tombstone::ALL.len()],
     /// See [`Engine::set_departures`](crate::storage::Engine::set_departures).
     departures: Vec<Range<u64>>,
+    /// Present while tombstones are retained for an absent member.
+    marker: Option<Box<Marker>>,
     /// The horizon of the last background sweep if that left a backlog, else 0.
     backlog_before: u64,
     /// It has held a set of siblings.
@@ -116,6 +119,7 @@ impl Shard {
             eviction_page: 0,
             due_from: [u64::MAX; _],
             departures: Vec::new(),
+            marker: None,
             backlog_before: 0,
             has_held_siblings: false,
             losses: 0,
@@ -135,6 +139,7 @@ impl Shard {
         successor.losses = self.losses + u64::from(self.has_held_siblings);
         successor.cursor_salt = self.hasher.hash(&self.cursor_salt.to_le_bytes());
         successor.purged_until = self.purged_until;
+        successor.marker = self.marker.take();
         successor.departures = std::mem::take(&mut self.departures);
         successor.intake = std::mem::take(&mut self.intake);
         successor.tier = self.tier.take().map(Tier::emptied);

@@ -15,6 +15,7 @@ use super::{Ram, limit};
 use crate::ids::{RequestKey, Version};
 use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
+use crate::storage::retained::RetainedTombstones;
 use crate::storage::tally::{Arrivals, Checkpoint, Tally};
 use crate::storage::{
     Budget, Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition,
@@ -358,6 +359,10 @@ impl Engine for Tiered {
 
     fn acknowledge(&self, partition: u16, older_than: u64) -> usize {
         self.ram.acknowledge(partition, older_than)
+    }
+
+    fn retain_tombstones_in(&self, table: &Arc<RetainedTombstones>) {
+        self.ram.retain_tombstones_in(table);
     }
 
     fn set_departures(&self, departures: &[Range<u64>]) {

@@ -9,6 +9,7 @@ use crate::storage::ram::layout::Header;
 use crate::storage::ram::partition::Partition;
 use crate::storage::ram::pool::Limit;
 use crate::storage::ram::{LockedShard, Place};
+use crate::storage::retained::Marker;
 use std::ops::Range;
 
 /// Tombstones that a delete collects while there is a backlog.
@@ -62,10 +63,25 @@ impl Shard {
         self.departures = departures.to_vec();
     }
 
+    pub(in super::super) fn set_marker(&mut self, marker: Option<Box<Marker>>) {
+        self.marker = marker;
+    }
+
+    #[cold]
+    fn note_replaced(&self, marker: &Marker, head: u32) {
+        let header = self.slabs.header(head);
+        marker.on_replaced(header.slot(), self.slabs.key_bytes(head), header.version.time);
+    }
+
     /// Flags a record if its key was created after all departures. Repair, replay and overwrites have a higher limit, so a
-    /// key that is merely new to this copy gets no flag.
+    /// key that is merely new to this copy gets no flag. It also reports the old record to the [`Marker`].
     #[inline(always)]
     pub(super) fn with_history(&self, new: Header, old: Option<Found>, limit: Limit) -> Header {
+        if let Some(marker) = &self.marker
+            && let Some(old) = old
+        {
+            self.note_replaced(marker, old.head);
+        }
         if self.departures.is_empty() {
             return new;
         }
@@ -146,6 +162,9 @@ impl Shard {
             // A further member has left, perhaps with the value.
             if kind == Transient && shard.departures.iter().any(|it| it.contains(&time)) {
                 return shard.mark(place, found, Delete);
+            }
+            if let Some(marker) = &shard.marker {
+                marker.on_collected(place.slot, shard.slabs.key_bytes(found.head), time);
             }
             shard.purged_until = shard.purged_until.max(time);
             shard.remove(place, found.position, found.head);

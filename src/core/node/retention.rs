@@ -1,0 +1,245 @@
+//! Decides for which absent members tombstones are [retained](crate::storage::retained), and logs them. See "Retained tombstones" in
+//! docs/internals/repair.md.
+//!
+//! Invariant: a member's window opens before tombstone GC passes its departure. It stays open, also after `forget`, until the member
+//! has synced and handed off, has left as planned, or has been absent for [`ABSENCES_RETAINED`] times as long as ordinary tombstones wait.
+
+mod copying;
+mod windows;
+
+use super::foundation::Foundation;
+use super::member_reports::MemberReports;
+use super::metadata::{Metadata, is_back};
+use crate::clock::HybridClock;
+use crate::cluster::Turn;
+use crate::cluster::link::Link;
+use crate::config::Config;
+use crate::ids::MemberId;
+use crate::log::Entry;
+use crate::metrics::Metric;
+use crate::peer::RETAINED_TOMBSTONES_SINCE;
+use crate::replica::Replica;
+use crate::replica::anti_entropy::AntiEntropy;
+use crate::replica::receipts::annex_of;
+use crate::replica::reconcile::DEPARTURE_MARGIN;
+use crate::replica::state::ReplicaStates;
+use crate::sorted::VecMap;
+use crate::storage::retained::Page;
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use windows::Windows;
+
+/// A window lasts this many times [`Metadata::absence_max`], which is a week by default.
+const ABSENCES_RETAINED: u32 = 7;
+/// The other coordinators stop sending to a member within this time after their own suspicion timeout.
+const NOTICED_WITHIN: Duration = Duration::from_millis(500);
+/// A hint that a member gets on its return ends the cover of its receipts. Such a write is up to this much older than the departure.
+const HINT_AGE_MAX: Duration = Duration::from_secs(2);
+/// A cache's refresh has a version that is up to this much older still.
+const REFRESH_AGE_MAX: Duration = Duration::from_secs(2);
+/// A note takes about 15 KB, and a tick logs at most this many.
+const ENTRIES_PER_NOTE: usize = 512;
+const NOTES_PER_TICK: usize = 4;
+
+/// What is logged, in `postcard`'s encoding.
+#[derive(Debug, Serialize, Deserialize)]
+enum Note {
+    /// Replaces all windows.
+    Windows(Windows),
+    Entries(Page),
+}
+
+/// Keeps the tombstones that absent members need beyond GC.
+#[derive(Debug)]
+pub(super) struct Retention {
+    link: Arc<Link>,
+    clock: Arc<HybridClock>,
+    states: Arc<ReplicaStates>,
+    replica: Arc<Replica>,
+    anti_entropy: Arc<AntiEntropy>,
+    metadata: Arc<Metadata>,
+    member_reports: Arc<MemberReports>,
+    is_strict: bool,
+    stale_after: Duration,
+    /// Locked before anti-entropy, the metadata, the reports and the engine.
+    state: Mutex<State>,
+    /// Locked before the table of retained tombstones.
+    sources: Mutex<copying::Sources>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    windows: Windows,
+    /// What the engine and the log have.
+    applied: Vec<std::ops::Range<u64>>,
+    logged: Windows,
+}
+
+impl Retention {
+    pub(super) fn new(
+        base: &Foundation,
+        config: &Config,
+        metadata: &Arc<Metadata>,
+        member_reports: &Arc<MemberReports>,
+    ) -> Self {
+        Self {
+            link: Arc::clone(&base.link),
+            clock: Arc::clone(&base.clock),
+            states: Arc::clone(&base.states),
+            replica: Arc::clone(&base.replica),
+            anti_entropy: Arc::clone(&base.anti_entropy),
+            metadata: Arc::clone(metadata),
+            member_reports: Arc::clone(member_reports),
+            is_strict: base.strict.is_some(),
+            stale_after: Duration::from_millis(config.stale_after_ms),
+            state: Mutex::default(),
+            sources: Mutex::default(),
+        }
+    }
+
+    /// Strict mode has no tombstones, and the simulator runs older releases by their frame version.
+    fn is_enabled(&self) -> bool {
+        !self.is_strict
+            && RETAINED_TOMBSTONES_SINCE <= self.link.key().newest()
+            && !inject!(self.replica, tombstones_are_not_retained)
+    }
+
+    /// Opens and closes windows, and logs what has changed. Call it before each step of tombstone GC.
+    pub(super) fn review(&self, turn: &mut Turn<'_>) {
+        if !self.is_enabled() || !self.states.condition().has_joined() {
+            return;
+        }
+        let (time, state) = (self.clock.latest(turn.now), &mut *self.state.lock());
+        let (expired_before, absent) =
+            (time - self.metadata.absence_max() * ABSENCES_RETAINED, self.absent_members(turn));
+        for (&member, &contact) in absent.iter().filter(|(_, contact)| expired_before < **contact) {
+            if !state.windows.is_absent(member) {
+                let may_be_fallback =
+                    1 < absent.len() || !state.windows.is_empty() || !turn.view.is_settled();
+                let end = time.max(contact + turn.suspect_after) + NOTICED_WITHIN;
+                state
+                    .windows
+                    .open(member, self.uncovered_from(member, contact, may_be_fallback)..end.as_nanos());
+            }
+        }
+        if !state.windows.is_empty() {
+            let is_calm = turn.view.is_settled() && !self.member_reports.may_receive_leftovers(turn);
+            state
+                .windows
+                .close_where(|member, end| end < expired_before || self.has_left_as_planned(turn, member));
+            state.windows.follow_returns(turn.now, |id, end| {
+                let member = turn.view.member(turn.view.index_of(id).filter(|_| !absent.contains_key(&id))?);
+                // After a restart or a pause of this node, a dead member counts as usable for a moment.
+                let is_heard = end - NOTICED_WITHIN <= self.clock.time_at(member.peer.heard_at());
+                (is_heard && !member.has_left()).then(|| is_calm && is_back(member))
+            });
+            turn.outbox.count_many(Metric::RetentionRefused, self.replica.retained.tick(time.as_nanos()));
+        }
+        self.apply(state);
+        self.log_changes(state, NOTES_PER_TICK);
+    }
+
+    /// The members that may be missing writes, each with its last contact in cluster time.
+    fn absent_members(&self, turn: &Turn<'_>) -> VecMap<MemberId, Instant> {
+        // A node that started empty gets the windows of earlier departures from the other members.
+        let is_restored = self.states.restored_at().is_some();
+        let mut absent = if is_restored {
+            self.metadata.read(|persisted| persisted.departed.clone())
+        } else {
+            VecMap::new()
+        };
+        for (index, member) in (0..).zip(turn.view.members()) {
+            // A full node may collect a tombstone after `stale-after-ms`, which can be shorter than the suspicion timeout.
+            let responds = turn.is_usable(index) && member.peer.silent_for(turn.now) < self.stale_after / 2;
+            let heard_at = member.peer.heard_at();
+            if index == turn.view.me() || responds || member.has_left() {
+                absent.remove(&member.id);
+            } else if Instant::ZERO < heard_at {
+                absent.insert(member.id, self.clock.time_at(heard_at));
+            } else if is_restored {
+                absent.entry(member.id).or_insert_with(|| self.states.restored_until());
+            }
+        }
+        absent
+    }
+
+    /// The version time from which a member may have values that no receipt covers. Tallies say nothing about the values that it
+    /// has as a fallback replica.
+    fn uncovered_from(&self, member: MemberId, contact: Instant, may_be_fallback: bool) -> u64 {
+        let cover = self.anti_entropy.receipts_cover(member);
+        let is_tallied = cover.is_some_and(|(_, is_whole)| is_whole) && !may_be_fallback;
+        let margin = if is_tallied { HINT_AGE_MAX } else { DEPARTURE_MARGIN }
+            + REFRESH_AGE_MAX * self.replica.eviction.is_on().into();
+        (contact - margin).as_nanos().min(cover.map_or(u64::MAX, |(until, _)| until.time()))
+    }
+
+    /// A forgotten member has left too, but has not emptied its directory.
+    fn has_left_as_planned(&self, turn: &Turn<'_>, id: MemberId) -> bool {
+        let member = turn.view.index_of(id).map(|index| turn.view.member(index));
+        member.is_some_and(|it| it.has_left() && it.peer.member_status().has_handed_off())
+    }
+
+    fn apply(&self, state: &mut State) {
+        let times = state.windows.times();
+        if times != state.applied {
+            self.replica.retain_tombstones_for(&times);
+            state.applied = times;
+        }
+    }
+
+    /// Whether a returning member may have to prune by contact times, because receipts were dropped or a member keeps none.
+    pub(super) fn lacks_receipts(&self, now: Instant) -> bool {
+        let departure = self.state.lock().windows.absences().map(|(_, times)| times.start).min();
+        departure.unwrap_or_else(|| self.clock.time_at(now).as_nanos())
+            < self.replica.untracked_until().time()
+    }
+
+    fn log_changes(&self, state: &mut State, notes_max: usize) {
+        for _ in (0..notes_max).take_while(|_| self.replica.admits_bookkeeping()) {
+            if !state.windows.is_logged_as(&state.logged) {
+                self.log_windows(state);
+            }
+            let page = self.replica.retained.take_unlogged(ENTRIES_PER_NOTE);
+            if page.is_empty() {
+                return;
+            }
+            self.replica.log_annex(&Note::Entries(page));
+        }
+    }
+
+    fn log_windows(&self, state: &mut State) {
+        state.logged.clone_from(&state.windows);
+        self.replica.log_annex(&Note::Windows(state.windows.clone()));
+    }
+
+    /// Logs the state again, before compaction frees its entries. The rest of a large table follows in the next ticks, so that it
+    /// does not crowd out writes. After a crash in between, the node copies it from the other replicas.
+    pub(super) fn persist_all(&self) {
+        let state = &mut *self.state.lock();
+        if !state.windows.is_empty() {
+            self.log_windows(state);
+            self.replica.retained.mark_all_unlogged();
+            self.log_changes(state, NOTES_PER_TICK);
+        }
+    }
+
+    /// Logs all changes before a clean stop.
+    pub(super) fn flush(&self) {
+        self.log_changes(&mut self.state.lock(), usize::MAX);
+    }
+
+    /// Replays a log entry.
+    pub(super) fn learn(&self, entry: &Entry<'_>) {
+        match annex_of(entry).filter(|_| self.is_enabled()).map(postcard::from_bytes) {
+            Some(Ok(Note::Windows(windows))) => {
+                let state = &mut *self.state.lock();
+                (state.logged, state.windows) = (windows.clone(), windows);
+                self.apply(state);
+            }
+            Some(Ok(Note::Entries(page))) => self.replica.retained.merge(page),
+            Some(Err(_)) | None => {}
+        }
+    }
+}
