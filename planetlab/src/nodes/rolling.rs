@@ -6,15 +6,15 @@
 
 use super::{Plan, status_of, statuses};
 use crate::inventory::Host;
-use crate::remote::{Fleet, HostError, tell_failures};
+use crate::remote::{Fleet, HostError, print_failures};
 use anyhow::Result;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How often a node that comes back is asked.
+/// The interval between status polls of a restarted node.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often it has to be settled in a row.
+/// The number of consecutive polls in which a node must report that it is settled.
 const TIMES_IN_A_ROW: usize = 3;
 
 /// Restarts all nodes of the plan, one after the other. Saves its settings in `dir` once a node runs with them.
@@ -26,13 +26,13 @@ pub fn restart(
     dir: &Path,
 ) -> Result<ExitCode> {
     let before = statuses(fleet, &plan.inventory.all(), at_once);
-    if !tell_failures(&before) {
+    if !print_failures(&before) {
         eprintln!(
             "nothing was restarted: a rolling restart needs the status of every host; fix the errors above"
         );
         return Ok(ExitCode::from(1));
     }
-    // As many as the nodes themselves count, which may be more than this run works on.
+    // Use the nodes' own member count, which includes hosts that `--only` excludes.
     let counted = before.iter().filter_map(|(_, result)| result.as_ref().ok()?.members_alive);
     let members = counted.max().unwrap_or(0);
     for host in &plan.inventory.hosts {

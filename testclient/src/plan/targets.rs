@@ -1,7 +1,7 @@
-//! The servers of a run: given ones, or nodes that the run starts on loopback and ends with itself.
+//! The servers of a run: external ones, or nodes that the run starts on loopback and stops when it ends.
 //!
-//! Given servers can be any that speak the protocol. Before each step the run looks which of them answer. So it names a
-//! wrong line of a list or a server that has died at once, and goes on with the others.
+//! External servers may be any implementation of the protocol. The run checks their liveness before each step, so it
+//! reports a wrong address or a dead server at once, and continues with the others.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ pub enum TargetServers {
 }
 
 impl TargetServers {
-    /// All of them, whether they live or not.
+    /// The addresses of all servers, alive or not.
     pub fn servers(&self) -> &[SocketAddr] {
         match self {
             Self::Given(servers) => servers,
@@ -25,15 +25,15 @@ impl TargetServers {
         }
     }
 
-    /// What is left of them while other nodes are started: own ones end, since those need their ports.
-    pub fn beside_new_nodes(self) -> Option<Self> {
+    /// Makes room for a new local cluster: stops our own nodes to free their ports, and keeps external servers.
+    pub fn keep_if_external(self) -> Option<Self> {
         match self {
             Self::Given(_) => Some(self),
             Self::Own(_) => None,
         }
     }
 
-    /// Their processes, if they are our own.
+    /// The PIDs of the nodes that this run started; `None` for external servers.
     pub fn own_pids(&self) -> Option<Vec<u32>> {
         match self {
             Self::Given(_) => None,
@@ -62,10 +62,10 @@ mod tests {
         let nodes = Nodes::new(recipe, &servers).unwrap();
         assert!(
             TargetServers::Own(Box::new(OwnCluster { nodes, servers: servers.clone(), scratch: None }))
-                .beside_new_nodes()
+                .keep_if_external()
                 .is_none()
         );
-        assert!(TargetServers::Given(servers).beside_new_nodes().is_some());
+        assert!(TargetServers::Given(servers).keep_if_external().is_some());
         std::fs::remove_dir_all(directory).unwrap();
     }
 }

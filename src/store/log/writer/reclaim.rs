@@ -37,7 +37,7 @@ impl Writer {
         })
     }
 
-    /// No live record has its last entry in the oldest segment any more.
+    /// Schedules the oldest segment to be freed. No live record may have its last entry there any more.
     pub fn release_segment(&mut self, log: &Log) {
         let first = self.first + 1;
         self.release = Some((first, log.end()));
@@ -53,7 +53,7 @@ impl Writer {
             && self.has_garbage()
     }
 
-    /// Plans the work of an idle writer: a new segment in a better slot, or a slot more or less.
+    /// Plans the work of an idle writer: rolls over to a lower-numbered slot, deletes the last slot, or creates one.
     pub(super) fn adjust_slots(&mut self, now: Instant, space: &Space) {
         let (last, spares) = (self.made.saturating_sub(1), space.spare_slots(self.segments.len()));
         let is_above_limit = space.slots_max().is_some_and(|slots| slots < self.made as usize);
@@ -106,7 +106,7 @@ impl Writer {
     }
 
     fn has_garbage(&self) -> bool {
-        let live = self.standing_bytes;
+        let live = self.live_entry_bytes;
         let is_padded = 2 + (live + live / 8).div_ceil(self.segment_bytes()) < self.segments.len();
         is_padded || live + live / GARBAGE_SHARE + self.segment_bytes() / 2 < self.filled.iter().sum()
     }
@@ -114,14 +114,15 @@ impl Writer {
     /// The length at which compaction starts. It leaves room for the writes that arrive while it copies a long run of
     /// live records.
     fn bytes_max(&self, space: &Space) -> usize {
-        let live = self.standing_bytes;
+        let live = self.live_entry_bytes;
         let usable = space.usable_slots().map_or(usize::MAX / 4, |slots| slots * self.segment_bytes());
         let within_limit =
             live + (usable.saturating_sub(live) / 4 * 3).max(live / 8 + 2 * self.segment_bytes());
         self.geometry.log_bytes_min().max(LOG_SHARE * live).min(within_limit)
     }
 
-    /// Whether a segment should leave a slot, because the slot keeps the directory far too large.
+    /// Returns a predicate for the slots that segments should leave, because their high numbers keep the directory far
+    /// too large.
     fn must_vacate(&self) -> impl Fn(&u32) -> bool + use<> {
         let space = self.space.expect("only called with values on disk");
         let needed = self.segments.len().max(self.bytes_max(&space) / self.segment_bytes());

@@ -12,14 +12,14 @@ use violet_client::wire::MESSAGE_BYTES_MAX;
 use violet_client::{Format, Key, Status};
 use violet_results::result::Arrivals;
 
-use super::plan::IN_FLIGHT_USUAL;
+use super::plan::IN_FLIGHT_DEFAULT;
 use super::schedule::Schedule;
-use super::{Ask, Call, Conduct, End, IdKind, Pace, Signals, Verdict, Workload, engine};
+use super::{Ask, Call, End, EngineConfig, IdKind, Pace, Signals, Verdict, Workload, engine};
 use crate::routes::Routes;
 use crate::tally::Tally;
 use crate::values::Random;
 
-/// Both sides of an episode get the same requests.
+/// Fixed, so that both runs of a flame graph comparison get the same requests.
 const SEED: u64 = 1;
 
 /// The node that receives a request.
@@ -49,7 +49,7 @@ impl Entry {
 pub struct Steady {
     /// The nodes.
     pub servers: Vec<SocketAddr>,
-    /// Which of them receives a request.
+    /// Which node receives a request.
     pub entry: Entry,
     /// Requests per second.
     pub rate: u32,
@@ -59,7 +59,7 @@ pub struct Steady {
     pub format: Format,
     /// The kind of request ID.
     pub ids: IdKind,
-    /// Sockets, which take turns.
+    /// The number of sockets, which are used round-robin.
     pub sockets: usize,
     /// The number of keys.
     pub keys: usize,
@@ -67,7 +67,7 @@ pub struct Steady {
     pub value_bytes: usize,
     /// The share of GETs; the rest are PUTs.
     pub gets_percent: usize,
-    /// A later reply does not count.
+    /// The timeout of a request's only attempt.
     pub timeout: Duration,
     /// Requests that are due before this are not counted.
     pub warm_up: Duration,
@@ -87,12 +87,12 @@ impl Steady {
     /// If a socket cannot be opened or the placement cannot be fetched.
     pub fn run(&self, signals: &Signals, answers: &AtomicU64) -> io::Result<Tally> {
         let schedule = Schedule::new(Arrivals::Constant, self.rate.into(), SEED, 0, 1).in_groups(self.batch);
-        let conduct = Conduct {
+        let config = EngineConfig {
             servers: self.servers.clone(),
             others: Vec::new(),
             format: self.format,
             waits: vec![self.timeout],
-            pace: Pace::Open { schedule, in_flight_max: IN_FLIGHT_USUAL },
+            pace: Pace::Open { schedule, in_flight_max: IN_FLIGHT_DEFAULT },
             warm_up: self.warm_up,
             window: Some(self.window),
             overload_restarts_max: 0,
@@ -106,7 +106,7 @@ impl Steady {
         let (keys, mut random) = (keys_by_server(self)?, Random::new(SEED));
         let value = random.bytes(self.value_bytes);
         let mut requests = Requests { load: self, answers, keys, value, random, made: 0, server: 0 };
-        engine::conduct(&conduct, &mut requests, signals, &mut |_| {})
+        engine::run_engine(&config, &mut requests, signals, &mut |_| {})
     }
 }
 

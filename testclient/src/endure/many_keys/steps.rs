@@ -208,13 +208,14 @@ impl Pass<'_> {
         Err(self.failure(&format!("{command:?} {outcome}: {}", message.trim())))
     }
 
-    /// Waits until the running nodes are settled with all copies of this many keys. Returns since when they are.
+    /// Waits until the running nodes are settled with all copies of `keys` keys. Returns when they settled, and their
+    /// stats.
     fn await_copies(&mut self, keys: u64) -> Result<(Instant, Vec<Account>), Finding> {
         let running = self.trial.nodes.running();
         let expected = keys * self.setup.replicas.min(running.len()) as u64;
         let (started, mut exact_since) = (Instant::now(), None);
         loop {
-            if let Some(dead) = self.trial.nodes.dead_by_themselves().first() {
+            if let Some(dead) = self.trial.nodes.unexpected_exits().first() {
                 return Err(self.failure(dead));
             }
             let accounts: Vec<Account> = self.trial.accounts(&running).into_iter().flatten().collect();

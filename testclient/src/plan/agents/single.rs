@@ -1,4 +1,4 @@
-//! What a pool asks of its agents one by one: stages of `check` of the first, and of each how its machine has been.
+//! Pool requests to individual agents: running `check` stages on one, and querying the machine load of each.
 
 use std::net::TcpStream;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -6,18 +6,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::message::{FromAgent, ToAgent, receive, send};
-use super::pool::{AgentPool, GREETING_MAX, LOOK, hear};
+use super::pool::{AgentPool, HANDSHAKE_TIMEOUT, LOOK, hear};
 use crate::interrupt::Stop;
 use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::{Context, Result, anyhow};
 use violet_results::result::Machine;
 
-/// Without word for so long, an agent that runs stages is lost: filling a cluster takes minutes.
+/// An agent that runs stages counts as lost after this long without a message. Filling a cluster takes minutes.
 const STAGE_MAX: Duration = Duration::from_secs(900);
 
 impl AgentPool {
-    /// Has stages run by the first agent that is there.
-    pub(super) fn check_by_one(
+    /// Runs `check` stages on the first agent that is not lost.
+    pub(super) fn check_on_first_agent(
         &mut self,
         order: &CheckOrder,
         stop: &Stop,
@@ -53,7 +53,7 @@ impl AgentPool {
                 Ok((_, Err(error))) => return lost(self, &error.to_string()),
                 Err(RecvTimeoutError::Timeout) if heard.elapsed() < STAGE_MAX => {}
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                    // Ends the thread that listens, and the stage.
+                    // The shutdown ends both our reader thread and the agent's check.
                     let _ = self.members[place].stream.shutdown(std::net::Shutdown::Both);
                     return lost(self, "timed out waiting for the stage result");
                 }
@@ -61,7 +61,7 @@ impl AgentPool {
         }
     }
 
-    /// Asks how the agents' machines have been. Of one that is lost it stays unknown.
+    /// Fills in each agent's final load average and CPU steal. Lost agents are skipped.
     pub fn ask_machines(&mut self, machines: &mut [Machine]) {
         for place in self.present() {
             let (member, machine) = (&self.members[place], &mut machines[place]);
@@ -73,7 +73,7 @@ impl AgentPool {
 }
 
 fn ask_machine(mut stream: &TcpStream) -> Option<(Option<f64>, Option<f64>)> {
-    stream.set_read_timeout(Some(GREETING_MAX)).ok()?;
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT)).ok()?;
     send(&mut stream, &ToAgent::Machine).ok()?;
     match receive(&mut stream).ok()? {
         FromAgent::Machine { load_average, steal_share } => Some((load_average, steal_share)),

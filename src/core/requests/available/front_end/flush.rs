@@ -15,7 +15,7 @@ use crate::peer::notice::{FlushSchedule, Notice};
 use crate::peer::{LEASES_SINCE, Message};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::pending::Next;
-use crate::requests::shared::pending_floors::FLUSH_MAX;
+use crate::requests::shared::pending_floors::FLUSH_TIMEOUT;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
 use violet_client::wire::item::NOT_ACTIVATED;
@@ -30,10 +30,10 @@ pub(super) const FLUSHES_MAX: usize = 64;
 pub(in super::super) struct Flush {
     client: Client,
     started: Instant,
-    /// The floor of this round, and in the first round the newest version reported so far.
+    /// The eviction floor of this round. In the first round, `newest` is the newest version time reported so far.
     floor: u64,
     newest: Option<u64>,
-    /// Set if it has a delay.
+    /// The schedule of a delayed flush; `None` for an immediate one.
     schedule: Option<FlushSchedule>,
     waiting: Vec<MemberId>,
 }
@@ -174,7 +174,7 @@ impl FrontEnd {
 
     pub(super) fn on_flush_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         match self.flushes.update(token, |_| (Next::Remove, ())).and_then(|((), flush)| flush) {
-            Some(flush) if turn.now.since(flush.started) < FLUSH_MAX => {
+            Some(flush) if turn.now.since(flush.started) < FLUSH_TIMEOUT => {
                 self.advance_flush(turn, token, flush)
             }
             Some(_) => turn.outbox.count(Metric::DroppedUnavailable),

@@ -1,5 +1,5 @@
-//! Requests that share datagrams, and the replies to them. What [`SentBatches`] put together is taken apart here, and every
-//! request is looked at as if it had travelled alone.
+//! Sends the batch datagrams that [`SentBatches`] packs and unpacks their replies. Each reply in a batch is handled as
+//! if it had arrived alone.
 
 use std::net::SocketAddr;
 
@@ -15,16 +15,16 @@ use super::super::slot::State;
 use super::Engine;
 
 impl Engine<'_> {
-    /// Sends what is to leave by a socket, in as few datagrams as may be.
-    pub(super) fn flush_joined(&mut self, port: usize, ports: &mut Ports) {
+    /// Sends the requests queued for one socket, packed into batch datagrams.
+    pub(super) fn flush_batched(&mut self, port: usize, ports: &mut Ports) {
         let Some(mut sent_batches) = self.sent_batches.take() else { return };
         let mut leaving = std::mem::take(&mut self.leaving[port]);
-        // What was left out of one reply may have been answered by the next since.
+        // A request that was queued because one batch reply omitted it may have been answered by a later reply.
         leaving.retain(|&(index, number)| self.is_waiting(index, number));
         sent_batches.sort(&self.slots, &mut leaving);
         let mut rest = &leaving[..];
         while !rest.is_empty() {
-            let count = sent_batches.pack(&self.slots, rest, self.conduct.format, &self.ids);
+            let count = sent_batches.pack(&self.slots, rest, self.config.format, &self.ids);
             let (aboard, later) = rest.split_at(count);
             rest = later;
             let now = self.now();
@@ -44,9 +44,9 @@ impl Engine<'_> {
         self.sent_batches = Some(sent_batches);
     }
 
-    /// Takes a reply apart if it is one to several requests. What is missing in it goes again at once.
-    pub(super) fn on_joined(&mut self, datagram: &[u8], from: Option<SocketAddr>, now: Nanos) {
-        let format = self.conduct.format;
+    /// Handles a datagram that may be a batch reply. Requests that a partial reply omits are retried at once.
+    pub(super) fn on_batch_reply(&mut self, datagram: &[u8], from: Option<SocketAddr>, now: Nanos) {
+        let format = self.config.format;
         let id = match format {
             Format::Raw => datagram.first_chunk().map(|id| MessageId(*id)),
             Format::Protobuf => Envelope::parse(datagram).map(|envelope| envelope.id),
@@ -55,7 +55,7 @@ impl Engine<'_> {
             return self.on_datagram(datagram, from, now);
         };
         let Ok(response) = decode_response(format, batch::COMMAND, datagram) else {
-            return self.count_unasked(from, now, |counts| counts.undecodable += 1);
+            return self.count_unmatched(from, now, |counts| counts.undecodable += 1);
         };
         if response.status != Status::Success {
             return self.on_refusal(sent_batch, response, now);
@@ -66,7 +66,8 @@ impl Engine<'_> {
             self.on_datagram(reply, from, now);
         }
         let missing: Vec<usize> = self.waiting(sent_batch).collect();
-        // A server that answers none of them would be asked without end. They wait for their time.
+        // If the reply answered none of the requests, immediate retries could loop forever, so they wait for their
+        // timeout.
         if missing.len() < waiting {
             for index in missing {
                 let slot = &self.slots[index];
@@ -75,13 +76,14 @@ impl Engine<'_> {
         }
     }
 
-    /// The server refuses a whole datagram, and so each request in it.
+    /// Applies the server's refusal of a whole batch to each unanswered request in it.
     fn on_refusal(&mut self, sent_batch: SentBatch, response: Response<'_>, now: Nanos) {
         for index in self.waiting(sent_batch).collect::<Vec<_>>() {
             let slot = &mut self.slots[index];
             if slot.was_retried() {
-                // The server has not looked whether it executed it before. Under a new id it would do so again.
-                slot.restarts = self.conduct.overload_restarts_max;
+                // An earlier attempt may have been executed, and a restart under a new ID would execute the request
+                // again.
+                slot.restarts = self.config.overload_restarts_max;
             }
             self.on_reply(index, response, now);
         }
@@ -89,8 +91,11 @@ impl Engine<'_> {
 
     /// The slots of those requests in a batch that have no answer.
     fn waiting(&self, sent_batch: SentBatch) -> impl Iterator<Item = usize> {
-        let passengers = sent_batch.places().filter_map(|place| self.sent_batches.as_ref()?.passenger(place));
-        passengers.filter(|&(index, number)| self.is_waiting(index, number)).map(|(index, _)| index as usize)
+        let request_refs =
+            sent_batch.places().filter_map(|place| self.sent_batches.as_ref()?.request_ref(place));
+        request_refs
+            .filter(|&(index, number)| self.is_waiting(index, number))
+            .map(|(index, _)| index as usize)
     }
 
     fn is_waiting(&self, index: u32, number: u64) -> bool {
@@ -101,7 +106,7 @@ impl Engine<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::{Ask, Call, Conduct, End, Pace, Signals, Verdict, Workload};
+    use super::super::super::{Ask, Call, End, EngineConfig, Pace, Signals, Verdict, Workload};
     use crate::tally::Tally;
     use std::collections::BTreeSet;
     use std::net::UdpSocket;
@@ -198,7 +203,7 @@ mod tests {
             }
             requests.len()
         });
-        let conduct = Conduct {
+        let config = EngineConfig {
             servers: vec![address],
             others: Vec::new(),
             format,
@@ -215,7 +220,7 @@ mod tests {
             reply_bytes_max: VALUE_BYTES_MAX,
         };
         let mut names = Names { asked: 0, under_way: [0; CLIENTS], statuses: Vec::new() };
-        let tally = super::super::conduct(&conduct, &mut names, &Signals::default(), &mut |_| {}).unwrap();
+        let tally = super::super::run_engine(&config, &mut names, &Signals::default(), &mut |_| {}).unwrap();
         UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], address).unwrap();
         (tally, names.statuses, serving.join().expect("the server's own assertions hold"))
     }
