@@ -101,6 +101,8 @@ pub enum Topic {
     Delivery,
     /// Asks for the tallies of a member's copies.
     Receipts,
+    /// Its retained tombstones.
+    Retained,
     /// A partition transfer or listing, after one has failed.
     Transfer,
 }

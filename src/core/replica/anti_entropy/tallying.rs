@@ -11,6 +11,7 @@ use super::pulling::{IN_FLIGHT_MAX, usable_index};
 use super::{AntiEntropy, Item, Local, Partner, State};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
+use crate::ids::MemberId;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::receipts::{CopyId, Match, Purpose, Statement};
@@ -251,7 +252,7 @@ impl Partner {
             }
         }
         if is_equal && !inject!(local.replica, tallies_give_no_receipts) {
-            local.replica.take_receipts(&matches, checkpoint, None);
+            local.replica.take_receipts(&matches, checkpoint, None, &|_| false);
         }
     }
 
@@ -268,7 +269,9 @@ impl Partner {
             let (own, tally) = local.replica.tally(partition, checkpoint);
             let has_same_writes = their_tally.zip(tally).is_some_and(|(their_tally, tally)| {
                 let difference = their_tally.wrapping_sub(tally);
-                difference == 0 || tallied.basis == Some(Basis { own, theirs, difference })
+                // Equal tallies alone prove nothing: one may count a value's first write, and the other its reload.
+                tallied.basis == Some(Basis { own, theirs, difference })
+                    || (difference == 0 && inject!(local.replica, equal_tallies_prove_receipts))
             });
             if has_same_writes || root == 0 || root == local.replica.digest(partition).root() {
                 let found = Match { partition, own, theirs };
@@ -278,7 +281,7 @@ impl Partner {
                 differing.push(partition);
             }
         }
-        local.replica.take_receipts(&matches, checkpoint, Some(statement));
+        local.replica.take_receipts(&matches, checkpoint, Some(statement), &|_| false);
         differing
     }
 }
@@ -344,6 +347,17 @@ impl AntiEntropy {
             }
         }
         Some(())
+    }
+
+    /// About the checkpoint before which this node's receipts cover a member's values, and whether they do so for every shared
+    /// partition. `None` without any receipt for the member's process.
+    pub fn receipts_cover(&self, member: MemberId) -> Option<(Checkpoint, bool)> {
+        let state = self.state.lock();
+        let shared = state.partners.get(&member)?.items.iter().filter(|(it, _)| state.owned.contains(it));
+        let (taken, missing): (Vec<_>, Vec<_>) = shared
+            .map(|(it, item)| (*it, item.tallied.until))
+            .partition(|(_, until)| Checkpoint::ZERO < *until);
+        Some((self.local.replica.estimate_cover(&taken)?, missing.is_empty()))
     }
 }
 
