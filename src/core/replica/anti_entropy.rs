@@ -47,14 +47,14 @@ const COMPARE_EVERY: Duration = Duration::from_secs(10);
 const COMPARE_TIME: Duration = Duration::from_millis(250);
 /// How often leftover partitions and agreement are reviewed.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
-/// From this many members on, each has its own phase. Nodes that start together would otherwise hand off in one burst.
+/// From this cluster size on, housekeeping is staggered. Nodes that start together would otherwise hand off in one burst.
 const STAGGERED_FROM_MEMBERS: usize = 12;
 /// A member that is marked down but sends frames counts as live for this long after each. By then gossip has caught up.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
 /// The time allowed for handing off fallback data that was restored from disk.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(30);
-/// The retry timeout of such a handoff while its receiver is fenced. Each retry may cost the receiver a pull.
+/// The retry timeout for handing off restored fallback data to a fenced member. Each retry may cost that member a pull.
 const HANDOFF_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Any live member, including a new one, answers within this time: it is polled ten times a second.
@@ -79,20 +79,20 @@ pub struct Verdict {
     pub counting: bool,
     /// Every live member uses this layout and is in sync.
     pub cluster_synced: bool,
-    /// Every live member has also seen that, so none reads from a former replica.
+    /// Every live member has also seen that all are in sync, so none reads from a former replica.
     pub cluster_retired: bool,
 }
 
 /// The metadata that accompanies a member's digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Since {
-    /// Its last wipeout.
+    /// The time of the member's last wipeout.
     pub wiped_at: u64,
-    /// Older tombstones may be gone.
+    /// The member keeps tombstones from this time on. Older ones may be gone.
     pub tombstones_from: u64,
-    /// It serves what it compares.
+    /// The member serves the compared partitions.
     pub serves: bool,
-    /// The latest origin of those copies ([`super::completeness`]), if all have one.
+    /// The latest origin of the compared copies ([`super::completeness`]), if all have one.
     pub origin: Option<u64>,
 }
 
@@ -131,7 +131,7 @@ struct State {
     partners: VecMap<MemberId, Partner>,
     /// Partitions of which this node is a current or former replica.
     owned: VecSet<u16>,
-    /// The subset for which all members send writes here. Only these are served.
+    /// The partitions in `owned` for which all members send writes here. Only these are served.
     sure: VecSet<u16>,
     leftovers: VecSet<u16>,
     /// For each partition with a gap, the earliest start of a comparison that can close it.
@@ -148,11 +148,11 @@ struct State {
     repair_delay: Duration,
     /// A digest of some partitions at the last housekeeping, which shows whether the data is changing.
     sampled_roots: u64,
-    /// Whether tombstones were collected by their age then.
+    /// Whether tombstones were collected by age at the last housekeeping.
     collected_by_age: bool,
     /// While this node syncs after an absence: the cluster time until which it had received all writes.
     current_until: Option<Instant>,
-    /// No pull begins before this.
+    /// No pull begins before this time, because many hints are still arriving.
     awaits_hints_until: Instant,
     next_ticket: u64,
     /// The last sealed checkpoint, and the first one that covered every stored value then.

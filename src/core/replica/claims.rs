@@ -14,27 +14,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use violet_client::Key;
 
-/// So many waiting claims may fill a sender's window, and are worth an fsync of their own.
+/// This many waiting claims trigger an early fsync, because they may fill a sender's window.
 const HURRIED_FROM: usize = 48;
-/// The interval at which they are then checked.
+/// How often waiting claims are checked after an early fsync was requested.
 const POLL_EVERY: Duration = Duration::from_millis(2);
 
-/// That this node has something.
+/// An acknowledgement that this node has stored handed-off data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// A hint, or something newer.
+    /// This node has the hinted write, or a newer one.
     Hint {
-        /// Its key.
+        /// The hint's key.
         key: Key,
-        /// Its version.
+        /// The hint's version.
         version: Version,
     },
-    /// All that a member held in some partitions, as [`Roots`] has them.
+    /// This node has all of a member's data in some partitions. The bytes are their encoded [`Roots`].
     Partitions(Vec<u8>),
 }
 
 impl Claim {
-    /// How a member is told.
+    /// The message that carries this claim.
     #[must_use]
     pub fn message(&self) -> Message<'_> {
         match self {
@@ -44,24 +44,24 @@ impl Claim {
     }
 }
 
-/// Claims that wait for the disk. What does not fit is asked again by whoever wants to know.
+/// Claims that wait for an fsync. A claim that does not fit the queue is dropped, and the peer retries.
 #[derive(Debug)]
 pub struct Claims {
     log: Option<Arc<Log>>,
-    /// For whom, and which place of the log has to be durable. A leaf lock.
+    /// Each claim with the log offset that must be durable first, and its recipient. A leaf lock.
     waiting: Mutex<VecDeque<(u64, MemberId, Claim)>>,
     /// When to call [`Claims::hurry`], in nanoseconds.
     due: AtomicU64,
 }
 
 impl Claims {
-    /// None yet.
+    /// An empty queue.
     #[must_use]
     pub fn new(log: Option<Arc<Log>>) -> Self {
         Self { log, waiting: Mutex::default(), due: u64::MAX.into() }
     }
 
-    /// Returns the claim if it can be made at once, and keeps it otherwise.
+    /// Returns the claim if it can be sent at once. Otherwise queues it, or drops it if `waiting_max` are queued.
     pub fn make(&self, to: MemberId, claim: Claim, waiting_max: usize) -> Option<Claim> {
         let Some(log) = &self.log else { return Some(claim) };
         let end = log.end();
@@ -78,13 +78,13 @@ impl Claims {
         None
     }
 
-    /// When they need attention before the next regular tick.
+    /// When to call [`Claims::hurry`] ahead of the next regular tick.
     #[inline]
     pub fn due(&self) -> Instant {
         Instant::from_nanos(self.due.load(Relaxed))
     }
 
-    /// Requests an fsync if many wait, and returns whether it did.
+    /// Requests an fsync if many claims are waiting, and returns whether it did.
     pub fn hurry(&self, now: Instant) -> bool {
         let waiting = self.waiting.lock();
         let log = self.log.as_ref().filter(|log| HURRIED_FROM <= waiting.len() && !log.is_read_only());
@@ -92,7 +92,7 @@ impl Claims {
         log.map(|log| log.request_sync()).is_some()
     }
 
-    /// The next one that can be made by now.
+    /// Removes the oldest claim if its data is fsynced, and returns it with its recipient.
     pub fn take_durable(&self) -> Option<(MemberId, Claim)> {
         let log = self.log.as_ref()?;
         let mut waiting = self.waiting.lock();

@@ -17,7 +17,7 @@ use crate::sync::Mutex;
 use std::sync::Arc;
 use violet_client::Key;
 
-/// What a queued datagram takes beside its payload.
+/// The memory overhead of a queued datagram, excluding its payload.
 const ENTRY_BYTES: usize = size_of::<Waiting>();
 
 #[derive(Debug)]

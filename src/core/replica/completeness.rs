@@ -29,7 +29,7 @@ const ORIGIN_GROUPS_MAX: usize = 16;
 pub struct Completeness {
     /// Incomplete copies, each with a member that has more.
     incomplete: Mutex<BTreeSet<(u16, MemberId)>>,
-    /// Spares reads the lock.
+    /// Whether `incomplete` has entries, so that reads can skip its lock.
     has_incomplete: AtomicBool,
     /// See [`Completeness::refused_until`].
     refused_until: AtomicU64,
@@ -38,7 +38,7 @@ pub struct Completeness {
     /// See [`Completeness::losses`].
     losses: Mutex<BTreeMap<u16, u64>>,
     orphans: Mutex<Orphans>,
-    /// Spares reads that lock.
+    /// Whether `orphans` has partitions, so that reads can skip its lock.
     has_orphans: AtomicBool,
     origins: Mutex<BTreeMap<u16, Origin>>,
 }
@@ -48,9 +48,9 @@ pub struct Completeness {
 pub struct Orphans {
     /// The partitions.
     pub partitions: PartitionSet,
-    /// Their earlier replicas that have not returned.
+    /// The IDs of the partitions' earlier replicas that have not returned.
     missing: Vec<u64>,
-    /// The fewest replicas that one of them had. With fewer missing members than this, each has a replica again.
+    /// The fewest replicas that any of the partitions had. With fewer missing members than this, each has a replica again.
     replicas_min: usize,
     /// Cluster time of the last addition.
     since: u64,
@@ -59,7 +59,7 @@ pub struct Orphans {
 #[derive(Clone, Copy, Debug)]
 struct Origin {
     time: u64,
-    /// It comes from the data directory, and the copy was not synced since.
+    /// The origin comes from the data directory, and the copy has not been synced since.
     is_restored: bool,
 }
 
@@ -106,7 +106,8 @@ impl Completeness {
         *self.incomplete.lock() = incomplete;
     }
 
-    /// The newest replicated write that did not fit. Its copy counts as incomplete only after the next comparison.
+    /// The version time of the newest replicated write that did not fit. Its copy counts as incomplete only after the
+    /// next comparison.
     #[must_use]
     pub fn refused_until(&self) -> u64 {
         self.refused_until.load(Ordering::Relaxed)
@@ -122,7 +123,7 @@ impl Completeness {
         self.losses.lock().get(&partition).copied().unwrap_or(0)
     }
 
-    /// Call it before they are dropped.
+    /// Counts a loss of live keys in a partition. Call it before they are dropped.
     #[cold]
     pub(super) fn note_loss(&self, partition: u16) {
         *self.losses.lock().entry(partition).or_default() += 1;
@@ -145,7 +146,7 @@ impl Completeness {
         self.has_orphans.load(Ordering::Acquire) && self.orphans.lock().partitions.contains(partition)
     }
 
-    /// Only these members, which are all down, had the whole partition.
+    /// Marks a partition as orphaned: only `replicas`, which are all down, had the whole of it.
     pub fn add_orphan(&self, partition: u16, replicas: &[MemberId], cluster_time: u64) {
         let mut orphans = self.orphans.lock();
         if orphans.partitions.is_empty() || replicas.len() < orphans.replicas_min {
@@ -192,7 +193,8 @@ impl Completeness {
             .collect()
     }
 
-    /// A copy was synced. `serving` is the earliest origin among the replicas that serve it; `any` among all, or the present.
+    /// Sets the origin of a copy after a sync. `serving` is the earliest origin among the source replicas that serve
+    /// it; `any` is the earliest among all sources, or the current time.
     pub(super) fn on_synced(&self, partition: u16, serving: Option<u64>, any: u64) {
         let mut origins = self.origins.lock();
         let time = match (origins.get(&partition), serving) {
@@ -204,7 +206,7 @@ impl Completeness {
         origins.insert(partition, Origin { time, is_restored: false });
     }
 
-    /// Forgets the origins of the other copies.
+    /// Forgets the origins of the partitions that `keep` rejects.
     pub fn retain_origins(&self, keep: impl Fn(u16) -> bool) {
         self.origins.lock().retain(|partition, _| keep(*partition));
     }

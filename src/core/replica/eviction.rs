@@ -21,12 +21,12 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering::Relaxed, Ordering::SeqCs
 const EVICTED_SHARE: usize = 32;
 /// Records from which the ages are estimated.
 const SAMPLED: usize = 512;
-/// The tombstones after which a sample ends.
+/// Sampling stops once it has seen this many tombstones.
 const SAMPLED_TOMBSTONES_MAX: usize = 16_384;
-/// The dropped records, and the visited pages, after which a background step ends: a few milliseconds.
+/// A background step ends after dropping this many records or visiting [`PAGES_MAX`] pages: a few milliseconds.
 const DROPPED_MAX: usize = 16_384;
 const PAGES_MAX: usize = 2_048;
-/// The same while writes drop records themselves. A step then would only delay them.
+/// Replaces [`DROPPED_MAX`] while writes drop records themselves. A long background step would only delay them.
 const DROPPED_MAX_BESIDE_WRITES: usize = 1_024;
 /// A write that does not fit drops this many records, so that the next few writes find memory.
 const DROPPED_AT_ONCE: usize = 16;
@@ -36,15 +36,15 @@ pub const ACTIVATED: u64 = 1;
 /// The floor, and the sweep that drops what lies below it.
 #[derive(Debug, Default)]
 pub struct Eviction {
-    /// 0 until record format 2 is activated.
+    /// The floor in force; 0 until record format 2 is activated.
     floor: AtomicU64,
-    /// The floors of which that is the lowest. Held while the floor changes and is logged.
+    /// The floor of each cluster; `floor` is the lowest. Locked while the floor changes and is logged.
     floors: Mutex<Floors>,
     /// The floor of the last flush that is still in force.
     flushed_at: AtomicU64,
-    /// No other lock is taken while this is held.
+    /// The last delayed flush. A leaf lock.
     schedule: Mutex<FlushSchedule>,
-    /// A copy of its due time, for writes.
+    /// A copy of the schedule's due time, which writes read without the lock.
     due_at: AtomicU64,
     /// The floor that the replay raised to make the log fit.
     replay_floor: AtomicU64,
@@ -247,7 +247,7 @@ impl Replica {
         true
     }
 
-    /// Replay stores records whatever the floor is, so earlier sweeps do not count.
+    /// Resets the sweep's progress, because replay stores records regardless of the floor.
     pub(super) fn restart_sweep(&self) {
         self.eviction.with_floors(|_| self.eviction.swept.store(0, SeqCst));
     }
@@ -267,7 +267,7 @@ impl Replica {
         self.eviction.replay_floor.store(self.eviction.floor(), Relaxed);
     }
 
-    /// What a log entry means to a snapshot. The replay could not log that it evicted a record.
+    /// Turns the entry of a record that the replay evicted into [`Entry::Gone`], for a snapshot. The replay could not log that.
     #[must_use]
     pub fn as_replayed<'a>(&self, entry: Entry<'a>) -> Entry<'a> {
         let floor = self.eviction.replay_floor.load(Relaxed).min(self.eviction.floor());
@@ -289,7 +289,8 @@ impl Replica {
         self.eviction.dropped.swap(0, Relaxed)
     }
 
-    /// Hints and the reply cache share the memory, so a member can evict far below its capacity.
+    /// Whether this node is close to evicting or has evicted already. Hints and the reply cache share the memory, so a
+    /// member can evict far below its capacity.
     fn expects_eviction(&self) -> bool {
         is_nearly_full(self.usage().live_bytes as u64, self.capacity_bytes() as u64)
             || self.engine.is_short()

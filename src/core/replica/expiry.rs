@@ -15,11 +15,11 @@ use crate::storage::{Expired, Meta, PageId, Record, Written, expiry_of};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use violet_client::Key;
 
-/// The visited pages after which a scan ends: a few milliseconds.
+/// The most pages that one scan visits: a few milliseconds.
 const PAGES_MAX: usize = 2_048;
-/// The items after which a background step ends.
+/// A background step ends once it has found this many expired items.
 const DELETED_MAX: usize = 16_384;
-/// A write that does not fit deletes this many, so that the next few writes find memory.
+/// A write that does not fit deletes about this many expired items, so that the next few writes find memory.
 const DELETED_AT_ONCE: usize = 32;
 
 /// The Unix time in milliseconds against which expiry is checked.
@@ -36,7 +36,7 @@ pub enum ExpiryTime {
 pub enum Deletion {
     /// By this scan.
     Now,
-    /// By a later one, so they count as a backlog.
+    /// By a later scan, so the items count as a backlog.
     Later,
     /// Only when another member orders it.
     Elsewhere,
@@ -47,7 +47,7 @@ pub enum Deletion {
 pub struct Expiry {
     /// Items that expire up to this Unix time in milliseconds have expired.
     now_ms: AtomicU64,
-    /// The same by the median clock; 0 while that is unknown.
+    /// The median clock's Unix time in milliseconds, up to which expired items may be deleted; 0 while it is unknown.
     certain_ms: AtomicU64,
     /// Reads treat expired items as tombstones.
     pub(super) hides: bool,
@@ -64,7 +64,7 @@ pub struct Expiry {
 struct Work {
     next: PageId,
     pages: usize,
-    /// The expired items that are this node's to delete, and those that it has.
+    /// How many expired items the scan found that this node must delete, and how many it deleted.
     found: usize,
     deleted: usize,
 }

@@ -23,18 +23,18 @@ use std::sync::Arc;
 use violet_client::members::item::Item;
 use violet_client::{Key, Value};
 
-/// Bytes that a hint costs beside its value.
+/// The memory overhead of a hint, excluding its value.
 const HINT_BYTES: usize = 192;
 
-/// One kept write.
+/// A write stored for an unavailable replica.
 #[derive(Clone, Debug)]
 pub struct Hint {
     version: Version,
     request: RequestKey,
-    /// The value and the client's number; `None` is a removal.
+    /// The value and its client-supplied version; `None` for a delete.
     value: Option<(Bytes, i32)>,
     form: Form,
-    /// When it was first sent, and when it is due again.
+    /// When the hint was first sent, and when its retransmission is due.
     sent: Option<(Instant, Instant)>,
 }
 
@@ -56,7 +56,7 @@ impl Hint {
         }
     }
 
-    /// This hint with a write that came later: `None` when it has all of that.
+    /// Merges a newly arrived write into this hint; `None` if the hint already includes or supersedes it.
     fn joined(&self, write: &Write<'_>) -> Option<Self> {
         if !self.form.is_siblings() && !write.form.is_siblings() {
             return (self.version < write.version).then(|| Self::of(write));
@@ -89,7 +89,7 @@ pub struct Hints {
     bytes_max: usize,
     /// A leaf lock.
     kept: Mutex<Kept>,
-    /// Planted: of two hints for one key the older one stays.
+    /// An injected bug: of two hints for one key, the one stored first stays.
     pub keeps_older: std::sync::atomic::AtomicBool,
 }
 
@@ -104,25 +104,25 @@ struct Queue {
     hints: BTreeMap<Key, Hint>,
     /// Where the search for unsent hints goes on.
     cursor: Option<Key>,
-    /// The same for [`Hints::next_versions`].
+    /// The last key that [`Hints::next_versions`] returned.
     listed: Option<Key>,
-    /// The timers of the sent ones. One whose hint was swept stays until it is due.
+    /// The retransmission timers of the sent hints. A timer whose hint was swept stays until it is due.
     timers: BTreeSet<(Instant, Key)>,
 }
 
 /// What becomes of a hint that is due.
 #[derive(Clone, Copy, Debug)]
 pub enum Delivery {
-    /// It is sent, and is due again at this time.
+    /// Send the hint now, and retry at this time.
     Send(Instant),
-    /// Its last copy is still in flight. It is due again at this time.
+    /// The last transmission is still in flight. Check again at this time.
     InFlight(Instant),
-    /// It stays due.
+    /// There is no room to send the hint, so it stays due.
     NoRoom,
 }
 
 impl Hints {
-    /// No hints yet; at most `bytes_max` of them, taken from `budget`.
+    /// An empty store that takes at most `bytes_max` from `budget`.
     #[must_use]
     pub fn new(budget: Arc<Budget>, bytes_max: usize) -> Self {
         Self {
@@ -192,7 +192,7 @@ impl Hints {
         page
     }
 
-    /// How many hints and bytes are kept for all.
+    /// The number of hints and their bytes, over all members.
     #[must_use]
     pub fn usage(&self) -> (usize, usize) {
         let kept = self.kept.lock();
@@ -263,8 +263,7 @@ impl Hints {
         has_room
     }
 
-    /// The replica keeps this version, or something newer: forgets the hint unless it has become newer
-    /// meanwhile. `true` when a hint went.
+    /// Handles a replica's acknowledgement of `version`: drops the key's hint unless it is newer. Returns whether it did.
     pub fn on_stored(&self, replica: MemberId, key: &Key, version: Version) -> bool {
         let mut kept = self.kept.lock();
         let Some(Queue { hints, timers, .. }) = kept.by_replica.get_mut(&replica) else {
@@ -285,7 +284,7 @@ impl Hints {
         true
     }
 
-    /// A write was taken back: what is kept of it, or of anything older under its key, is not delivered.
+    /// Drops a key's hints up to `version` for all members, so that an undone or pruned write is not delivered.
     pub fn roll_back(&self, key: &Key, version: Version) {
         for replica in self.replicas() {
             self.on_stored(replica, key, version);
@@ -308,7 +307,7 @@ impl Hints {
         self.kept.lock().by_replica.values().any(|queue| queue.hints.contains_key(key))
     }
 
-    /// Forgets everything.
+    /// Drops all hints.
     pub fn wipe(&self) {
         let mut kept = self.kept.lock();
         self.budget.give(kept.bytes);

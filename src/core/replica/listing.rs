@@ -2,7 +2,7 @@
 //!
 //! Invariant: a response never reports a range as finished unless it listed all of it.
 //!
-//! Release `5895255` cannot page, so its request fails for a leaf with more than 4,385 keys.
+//! Early 0.1.0 cannot page, so its request fails for a leaf with more than 4,385 keys.
 
 use super::cold::IsUnreadable;
 use super::{Replica, recent};
@@ -15,7 +15,7 @@ use violet_client::members::paging::{Page, PageRequest, SUMMARIES_MAX, Summary};
 
 /// Engine scans per response. It bounds the time spent on a request that matches few keys.
 const SCANS_PER_PAGE: usize = 256;
-/// A copied record takes at most this much beside its value, and a page beside its records.
+/// Upper bounds on the encoding overhead of a copied record and of a page.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 const PAGE_TRAILER_BYTES: usize = 16;
 

@@ -148,7 +148,7 @@ impl Replica {
         }
     }
 
-    /// The same whatever the log's backlog. The caller applies backpressure.
+    /// Logs the outcome of a request that left no record, even if the log is saturated. The caller applies backpressure.
     pub fn force_done(&self, now: Instant, request: RequestKey, status: u32) {
         if let Some(log) = &self.log {
             log.append(&Entry::Done { request, time: now.as_nanos(), status });
@@ -169,7 +169,7 @@ impl Replica {
         }
     }
 
-    /// The same for an entry that concerns only one partition. Call it under that partition's lock.
+    /// Appends a metadata entry that concerns only one partition. Call it under that partition's lock.
     #[inline]
     pub(crate) fn note_for(&self, partition: u16, entry: &Entry<'_>) {
         if let Some(log) = &self.local_log {

@@ -63,19 +63,19 @@ pub struct Replica {
     local_log: Option<Arc<Log>>,
     /// Writes kept for unavailable replicas.
     pub hints: Hints,
-    /// Locked before the log.
+    /// The marks of unreplicated writes. Locked before the log.
     marks: Mutex<unreplicated::Marks>,
     /// Witnessed writes that their coordinator has not replicated here yet.
     pub witnesses: Witnesses,
     /// What is known about gaps in this data.
     pub completeness: Completeness,
-    /// Which partitions have none.
+    /// Which partitions are known to have every value of their other replicas.
     pub proofs: proofs::Proofs,
-    /// Whose values they have received.
+    /// The proof of which other copies' values the local copies have received.
     pub receipts: receipts::Receipts,
-    /// The collected tombstones that no receipt replaces.
+    /// The collected tombstones that an absent member may need, because no receipt covers its value.
     pub retained: Arc<RetainedTombstones>,
-    /// When its items expire.
+    /// The clock and progress of item expiry.
     pub expiry: Expiry,
     /// The eviction floor.
     pub eviction: Eviction,
@@ -134,13 +134,13 @@ impl Replica {
         }
     }
 
-    /// The same replica with another log for the state that is not records.
+    /// Sets the log for all state other than records.
     #[must_use]
     pub fn with_local_log(self, local_log: Option<Arc<Log>>) -> Self {
         Self { local_log, ..self }
     }
 
-    /// The same replica with the state that record format 2 needs.
+    /// Sets the state that record format 2 needs: expiry, eviction and counter results.
     #[must_use]
     pub fn with_items(self, expiry: Expiry, eviction: Eviction, numbers: Numbers) -> Self {
         Self { expiry, eviction, numbers: numbers.into(), ..self }
@@ -230,7 +230,7 @@ impl Replica {
         self.tombstones_from.store(time, Ordering::Relaxed);
     }
 
-    /// Always empty outside tests.
+    /// The injected bugs; always empty outside tests.
     #[inline]
     pub(crate) fn injected(&self) -> Bugs {
         if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
@@ -242,7 +242,7 @@ impl Replica {
         self.limits.get().unwrap_or(&Limits::DEFAULT)
     }
 
-    /// Whether most pairs of these members rarely talk.
+    /// Whether the cluster exceeds `small_cluster_max`, so that most pairs of members rarely talk.
     #[must_use]
     pub fn is_large(&self, view: &crate::cluster::ClusterView) -> bool {
         self.limits().small_cluster_max < view.size()

@@ -17,22 +17,23 @@ use violet_client::members::item::Item;
 use violet_client::wire::KEY_BYTES_MAX;
 use violet_client::wire::item::NAME_BYTES_MAX;
 
-/// The names of one listing or page, each with its length byte. With the cursor and the envelope that is under 8,000 bytes.
+/// The most bytes of names, length bytes included, in one listing or page. With the cursor and the envelope that is
+/// under 8,000 bytes.
 pub const NAMES_BYTES_MAX: usize = 7_680;
 /// The records that one listing examines, tombstones included: about a millisecond.
 pub const RECORDS_MAX: usize = 4_096;
-/// A listing ends once it has read this much of values to find their names.
+/// A listing ends once it has read this many bytes of values to find their names.
 pub const VALUE_BYTES_MAX: usize = 4 << 20;
 /// The values that one listing reads from the disk.
 pub const DISK_READS_MAX: usize = 256;
-/// What a name may take that is not known yet.
+/// The space reserved for a name that has not been read yet.
 const ENTRY_BYTES_MAX: usize = 1 + NAME_BYTES_MAX;
 
 /// A listing in progress.
 #[derive(Debug, Default)]
 pub(crate) struct NameListing {
     pub(crate) request: ListRequest,
-    /// One for each of the first copies of the request.
+    /// One part for each partition begun so far, in the order of `request.copies`.
     parts: Vec<Part>,
     /// The keys whose names are being read, each with the index of its part.
     on_disk: Vec<(Key, usize)>,
@@ -79,7 +80,7 @@ impl NameListing {
         reads
     }
 
-    /// Takes a value from the disk; `None` if the read failed. Returns whether it was the last.
+    /// Handles a disk read; `value` is `None` if it failed. Returns whether it was the last one outstanding.
     pub(crate) fn on_read(&mut self, read: &ColdRead, value: Option<&[u8]>) -> bool {
         let Some(index) = self.on_disk.iter().position(|(key, _)| *key == read.key) else { return false };
         let (key, part) = self.on_disk.swap_remove(index);
@@ -140,7 +141,7 @@ impl NameListing {
     }
 }
 
-/// Expiry counts only by the median clock, so that one wrong clock hides no key.
+/// Whether a record is neither deleted, evicted nor expired. Expiry uses the median clock, so one wrong clock hides no key.
 fn is_live(replica: &Replica, meta: &Meta) -> bool {
     !meta.removed && !replica.is_evicted(meta) && !replica.expiry.may_delete(meta.expires_at)
 }

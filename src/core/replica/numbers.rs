@@ -33,12 +33,12 @@ const SHARE_MAX: usize = 4;
 /// The table overflows at all of the unused memory, within these fractions. That takes unequal nodes or a skewed load.
 const OVERFLOW_SHARE_MIN: usize = 8;
 const OVERFLOW_SHARE_MAX: usize = 3;
-/// The fraction during log replay, which also finds the results that sessions had freed.
+/// The overflow limit (1/n of the budget) during log replay, which also finds the results that sessions had freed.
 const REPLAY_OVERFLOW_SHARE: usize = 16;
 /// An overflow drops at most this fraction of a shard.
 const DROPPED_SHARE: usize = 8;
 const SHARDS: usize = 64;
-/// Strict mode's completion records lack so many low bits of a request's hash.
+/// The number of low bits of a request's hash that strict mode's completion records do not store.
 const IGNORED_BITS: u32 = 6;
 
 /// The token of the item that the request with this hash writes. It has 53 bits, which JavaScript and PHP clients keep exact.
@@ -53,7 +53,7 @@ pub fn short_token(token: u64) -> u64 {
     (token & u64::from(u32::MAX)).max(token.min(1))
 }
 
-/// The table.
+/// The results of recent increments and decrements, by request hash.
 #[derive(Debug)]
 pub struct Numbers {
     shards: Box<[Mutex<Shard>]>,
@@ -71,7 +71,7 @@ struct Shard {
     results: HashTable<(u64, u64)>,
     /// Results are dropped a generation at a time.
     generation: u16,
-    /// The number of results when that generation began.
+    /// The number of results when the current generation began.
     older: usize,
     /// The generations that the recent calls of `age` ended.
     marks: VecDeque<u16>,
@@ -97,7 +97,7 @@ impl Numbers {
         self.shard_results_max.store(usize::MAX, Relaxed);
     }
 
-    /// How long a result stays that no session frees.
+    /// How long a result is kept if no session frees it.
     #[must_use]
     pub fn lifetime(&self) -> Duration {
         AGE_EVERY * (self.ages as u32 + 1)
@@ -168,13 +168,13 @@ impl Numbers {
         allowed / RESULT_BYTES
     }
 
-    /// The memory that it takes.
+    /// The memory that the table has allocated.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
     }
 
-    /// The part of the budget that it holds.
+    /// The bytes that are charged to the memory budget.
     #[must_use]
     pub fn charged_bytes(&self) -> usize {
         self.charged_bytes.load(Relaxed)
@@ -219,7 +219,7 @@ fn hash_of(request: u64) -> u64 {
     (request >> u16::BITS).rotate_right(7)
 }
 
-/// The result in a write, if its request is the increment or decrement that has produced it.
+/// The counter value in a write, if the write's own request is the increment or decrement that produced it.
 #[must_use]
 pub fn number_in(write: &Write<'_>) -> Option<u64> {
     let item = Item::decode(write.value.filter(|_| write.form == Form::Item)?.bytes)?;
@@ -233,7 +233,7 @@ impl Replica {
         self.log_number(partition, request, time, number);
     }
 
-    /// Only logs it.
+    /// Logs a counter result without adding it to the table.
     pub fn log_number(&self, partition: u16, request: RequestKey, time: u64, number: u64) {
         if let Some(log) = &self.log {
             log.append(&Entry::Number { partition, request, time, number });

@@ -6,7 +6,7 @@
 use super::Replica;
 use std::sync::Arc;
 
-/// Less than this is applied sooner than another thread wakes up.
+/// Fewer bytes than this are applied inline, which is faster than waking another thread.
 pub(crate) const LONG_PAGE_BYTES: usize = 32 << 10;
 /// The bounds on the transfers from one nearby source. While some pages are applied, the others are in flight.
 const TRANSFERS: std::ops::RangeInclusive<usize> = 4..=8;
@@ -23,12 +23,12 @@ pub trait CopyThreads: Send + Sync + std::fmt::Debug {
 }
 
 impl Replica {
-    /// Without this, the caller's thread runs the jobs. Only the first call has an effect.
+    /// Sets the threads that run jobs; without them the caller's thread does. Only the first call has an effect.
     pub fn set_copy_threads(&self, threads: Arc<dyn CopyThreads>) {
         self.copy_threads.get_or_init(|| threads);
     }
 
-    /// Runs jobs whose pages have so many bytes in all.
+    /// Runs jobs and waits for them. They use the copy threads only if `bytes`, their pages' total size, makes that worthwhile.
     pub(crate) fn run_in_parallel(&self, bytes: usize, jobs: Vec<Job<'_>>) {
         match self.copy_threads.get().filter(|_| LONG_PAGE_BYTES <= bytes) {
             Some(threads) => threads.run(jobs),

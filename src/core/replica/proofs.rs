@@ -10,14 +10,14 @@ use crossbeam_utils::atomic::AtomicCell;
 /// What is known about one copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Proof {
-    /// It has a gap that anti-entropy has not seen yet.
+    /// The copy has a gap that anti-entropy has not seen yet.
     NewGap,
-    /// It has a gap.
+    /// The copy has a gap, which anti-entropy is closing.
     Gap,
-    /// It has none, but some replica was not compared with it since either of them was last absent.
+    /// The copy has no known gap, but some replica was not compared with it since either of them was last absent.
     #[default]
     Uncompared,
-    /// It has all values.
+    /// The copy has every value of the other replicas.
     Complete,
 }
 
@@ -41,7 +41,7 @@ impl Proofs {
         Self((0..partitions).map(|_| AtomicCell::default()).collect())
     }
 
-    /// That of one partition.
+    /// What is known about the copy of one partition.
     #[must_use]
     #[inline]
     pub fn of(&self, partition: u16) -> Proof {
@@ -62,7 +62,7 @@ impl Proofs {
         self.0.iter().for_each(|proof| proof.store(Proof::NewGap));
     }
 
-    /// Returns whether the partition was in the expected state.
+    /// Compare-and-swap of a partition's proof. Returns whether it was `from`.
     pub(super) fn change(&self, partition: u16, from: Proof, to: Proof) -> bool {
         self.0.get(usize::from(partition)).is_some_and(|proof| proof.compare_exchange(from, to).is_ok())
     }

@@ -1,6 +1,6 @@
 //! The one way to prune a record, so that the simulator can check each one.
 //!
-//! Invariant: a server never watches, so it keeps no list.
+//! Invariant: a server never calls [`Replica::watch_pruning`], so it keeps no list of pruned records.
 
 use super::Replica;
 use crate::ids::Version;

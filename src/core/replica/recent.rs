@@ -11,12 +11,13 @@ use violet_client::members::paging::PageRequest;
 
 /// The first byte of the request, which the time and a [`PageRequest`] follow.
 const RECENT: u8 = 42;
-/// Covers reordered writes. A longer margin would copy the last writes before the absence again, and the digests find the rest.
+/// The pass starts this much before the absence, to cover reordered writes. A longer margin would copy the last writes
+/// before the absence again, and the digests find the rest.
 const MARGIN: Duration = Duration::from_millis(10);
-/// Above this average, keys are listed first, because the node may have many of the values.
+/// Above this average record size, keys are listed first, because the node may have many of the values.
 const STREAMED_RECORD_BYTES_MAX: usize = 512;
 
-/// One such pass.
+/// A transfer pass over the records from the version time `since` on.
 #[derive(Clone, Copy, Debug)]
 pub struct RecentPass {
     since: u64,

@@ -17,19 +17,19 @@ const CAPACITY_PER_TOMBSTONE: usize = 2_048;
 const CAPACITY_PER_KEPT_TOMBSTONE: usize = 1_024;
 /// Capacity checks leave this fraction (1/n) to acknowledged tombstones that a layout change copies.
 const COPIED_SHARE: usize = 32;
-/// The tombstones of a kind after which a background step ends: a few milliseconds.
+/// A background step ends after this many tombstones of one kind: a few milliseconds.
 const COLLECTED_MAX: usize = 16_384;
 
 /// The version times before which tombstones may be collected.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Horizons {
-    /// Those of deletes, in the background.
+    /// The horizon for tombstones of deletes, in the background.
     pub deletes: u64,
-    /// Those of expired items, in the background.
+    /// The horizon for tombstones of expired items, in the background.
     pub expiries: u64,
-    /// Those of deletes, while memory is short.
+    /// The horizon for tombstones of deletes, while memory is short.
     pub urgent_deletes: u64,
-    /// Those of expired items, while memory is short.
+    /// The horizon for tombstones of expired items, while memory is short.
     pub urgent_expiries: u64,
     /// No receipt would let a returning member prune the value that an expired item has replaced. The tombstones after `expiries`
     /// then go only if they exceed their share of the memory.
@@ -47,7 +47,7 @@ pub(super) struct Gc {
     expiries: AtomicU64,
     urgent_deletes: AtomicU64,
     urgent_expiries: AtomicU64,
-    /// The newest record that was dropped where a tombstone would have been due.
+    /// The version time of the newest record that was dropped without leaving a tombstone.
     purged_until: AtomicU64,
     /// See [`Replica::reclaimed_until`].
     reclaimed_until: AtomicU64,

@@ -24,13 +24,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// No version is later.
+/// The greatest possible version.
 const LATEST: Version = Version { time: u64::MAX, writer: u64::MAX };
 /// About 20 ms of CPU time. Heartbeats are sent between windows, and other members must get them from a starved node too.
 const WINDOW_ENTRIES_MAX: usize = 16_384;
 /// The window of a full node, which bounds how far reordering can overshoot the memory limit.
 const WINDOW_BYTES_MIN: usize = 256 << 10;
-/// The log buffer is idle during replay. The window and the pre-sized indexes each borrow one part in this many.
+/// The log buffer is idle during replay. The window and the pre-sized indexes each borrow this fraction (1/n) of it.
 const LOG_BUFFER_SHARE: usize = 4;
 /// Records from which the final count is extrapolated.
 const SAMPLE_RECORDS_MIN: usize = 4_096;
@@ -70,7 +70,7 @@ pub struct Restorer<'a> {
     now: Instant,
     /// The partitions of each shard.
     shards: Vec<Vec<u16>>,
-    /// In log order.
+    /// The entries that wait to be applied, in log order.
     window: Vec<Logged>,
     window_entries_max: usize,
     /// Bytes of entries that the window can still take.
@@ -111,7 +111,7 @@ impl<'a> Restorer<'a> {
         }
     }
 
-    /// Returns the memory that only replay needed.
+    /// Ends the replay, and frees the memory that only it needed.
     pub fn finish(self) {
         self.replica.engine.finish_replay();
         self.replica.restart_sweep();
@@ -139,7 +139,7 @@ impl<'a> Restorer<'a> {
         (sorted, ranges)
     }
 
-    /// Returns `false` if the operating system has no memory.
+    /// Applies the window's entries on the executor. Returns `false` if the operating system has no memory.
     fn apply_buckets(&mut self, segment: &SegmentBytes) -> bool {
         let ((sorted, ranges), parts) = (self.take_sorted(), self.executor.parts());
         let has_failed = Arc::new(AtomicBool::new(false));
@@ -250,7 +250,7 @@ impl Replica {
         }
     }
 
-    /// Nothing older than this time is taken any more; nothing has to be forgotten.
+    /// Restores the time of the last wipeout, up to which versions are rejected. It drops no records.
     pub fn restore_wiped(&self, time: u64) {
         self.wipe_floor.fetch_max(time, Ordering::AcqRel);
     }

@@ -4,7 +4,7 @@
 //! marker(8) stale(1) leased(1) chosen(1) id(53)        in bits; a token without such state is only its ID
 //! ```
 //!
-//! Release `111c48e` sees an ordinary token, so it stores, serves and compares these items. Any new value clears the state.
+//! Late 0.1.0 sees an ordinary token, so it stores, serves and compares these items. Any new value clears the state.
 //!
 //! The ID is 53 bits of the hash of the request that wrote the value. A retry can therefore be answered without a
 //! stored token, and JavaScript and PHP keep it exact. It is not the record's version, because a touch changes that and
@@ -15,7 +15,7 @@ use super::numbers::short_token;
 
 /// The greatest token that a client may choose.
 pub const ID_MAX: u64 = (1 << 53) - 1;
-/// A whole byte, because a loaded dump may have tokens of any length.
+/// The top byte of a token with lease state. It takes a whole byte, because a loaded dump may have tokens of any length.
 const MARKER: u64 = 0xf5;
 const MARKER_SHIFT: u32 = 56;
 const STALE: u64 = 1 << 55;
@@ -76,7 +76,8 @@ impl ItemToken {
         if self.is_chosen { self.id } else { short_token(self.id) }
     }
 
-    /// What the text and binary protocols show. With lease state, a coordinator of `111c48e` would not match the whole ID.
+    /// The token that the text and binary protocols show. With lease state, a late 0.1.0 coordinator would not match
+    /// the whole ID.
     #[must_use]
     #[inline]
     pub fn for_text(self) -> u64 {

@@ -61,7 +61,7 @@ pub struct Transfer {
     may_stream: bool,
     /// The source's records up to this version time were here once, so a key that is missing was deleted.
     deleted_until: u64,
-    /// The source still has such a key.
+    /// The source still has a value whose key was deleted here.
     pub has_deleted_values: bool,
     /// The two copies and the local tally when the pull began; `None` once the source has had a loss.
     began: Option<(Match, Option<u64>)>,
@@ -73,7 +73,7 @@ pub struct Pull {
     partitions: VecMap<u16, Transfer>,
     /// The source runs a release that pages its listings.
     is_paged: bool,
-    /// It also sends a statement with each response. These are the first one and the latest of the others.
+    /// The source sends a statement with each response. `first` holds the first one, and `latest` the most recent after it.
     has_statements: bool,
     first: Option<Statement>,
     latest: Option<Statement>,
@@ -178,7 +178,7 @@ impl Pull {
         replica.take_receipts(&matches, first.checkpoint(), Some(first), is_fallback);
     }
 
-    /// Its partitions.
+    /// The partitions of this pull, each with its result so far.
     #[must_use]
     pub fn partitions(&self) -> &VecMap<u16, Transfer> {
         &self.partitions

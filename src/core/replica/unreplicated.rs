@@ -1,5 +1,5 @@
 //! Logs which acknowledged writes other replicas may lack. A node that [prunes](super::reconcile) without receipts keeps them, and
-//! so does release `f78e63c` after a rollback.
+//! so does release 0.3.0 after a rollback.
 //!
 //! A key that only this node has was either deleted elsewhere or never left this node. Hints tell the two apart, but they
 //! end with the process. All times are cluster times in nanoseconds.
@@ -25,20 +25,20 @@ const SERIES_GAP: u64 = Duration::from_secs(10).as_nanos() as u64;
 /// The version times from `from` to `until`, both included. The default is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Period {
-    /// The first.
+    /// The first version time in the period.
     pub from: u64,
-    /// The last.
+    /// The last version time in the period.
     pub until: u64,
 }
 
 impl Period {
-    /// Whether it has no times.
+    /// Whether the period is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.until == 0 || self.until < self.from
     }
 
-    /// Whether it has this time.
+    /// Whether the period includes this version time.
     #[must_use]
     pub fn contains(self, time: u64) -> bool {
         !self.is_empty() && (self.from..=self.until).contains(&time)
@@ -88,7 +88,7 @@ impl Replica {
         (marks.logged.sole, marks.added_at)
     }
 
-    /// Continues from a log.
+    /// Restores the marks from a replayed log.
     pub fn restore_unreplicated(&self, now: Instant, logged: Unreplicated) {
         *self.marks.lock() = Marks { logged, offset: 0, added_at: now };
     }

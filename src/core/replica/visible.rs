@@ -19,7 +19,7 @@ impl Replica {
         read
     }
 
-    /// The same without moving an item's value: its header and name stay before it, and `skipped` is set to their length.
+    /// [`Self::read`] without moving an item's value: its header and name stay before it, and `skipped` is set to their length.
     #[inline(always)]
     pub(crate) fn read_in_place(
         &self,
@@ -50,7 +50,8 @@ impl Replica {
     ) -> Result<Option<Record<'a>>, ColdValue> {
         bytes.clear();
         let stored = self.engine.read(partition, key, bytes)?;
-        // The tombstone would delete the item on the other replicas, on the word of one clock.
+        // Without the median clock an expired item is returned as stored. Its tombstone would delete it on the other
+        // replicas, based on one clock that may be wrong.
         let uncertain = stored.filter(|meta| !self.expiry.is_certain() && !self.is_evicted(meta));
         Ok(uncertain.or_else(|| self.visible(stored)).map(|meta| Record::of(&meta, bytes)))
     }
@@ -81,14 +82,14 @@ impl Replica {
         meta.version.time <= self.eviction.floor()
     }
 
-    /// A record as it will be after the sweeps.
+    /// A record as readers see it: `None` if it is evicted, and in the default mode a tombstone if it has expired.
     #[inline]
     pub(super) fn visible(&self, mut meta: Option<Meta>) -> Option<Meta> {
         self.make_visible(&mut meta);
         meta
     }
 
-    /// The same in place, which copies nothing for a record that stays.
+    /// [`Self::visible`] in place, which copies nothing for an unchanged record.
     #[inline(always)]
     pub(super) fn make_visible(&self, found: &mut Option<Meta>) {
         match found {

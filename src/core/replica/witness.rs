@@ -17,31 +17,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use violet_client::{Key, Value};
 
-/// What a witnessed write takes beside its value.
+/// The memory overhead of a witnessed write, excluding its value.
 const RECORD_BYTES: usize = 256;
-/// A node becomes a witness only while one part in this many of its memory is free: what is witnessed must find room later.
+/// A node witnesses writes only while this fraction (1/n) of its memory is free, because it must store them later.
 const FREE_SHARE: usize = 16;
-/// How often it is looked for writes whose coordinator is late.
+/// The minimum interval between rescans for writes whose coordinator is late.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// A write, and the coordinator that is to send it.
 #[derive(Clone, Debug)]
 pub struct Witnessed {
     key: Key,
-    /// Which version it has everywhere.
+    /// The write's version, which is the same on all replicas.
     pub version: Version,
     /// The client's request.
     pub request: RequestKey,
     value: Box<[u8]>,
     client_version: i32,
     form: Form,
-    /// Its coordinator, and in which start.
+    /// The coordinator's ID and process generation.
     pub coordinator: (MemberId, Generation),
-    /// By then the request has reached its coordinator, or is refused there for its age.
+    /// By this time the request has reached its coordinator, or will be rejected there as too old.
     pub arrives_by: Instant,
     /// The replicas that have been asked for a later write, and have answered.
     pub answered_by: Vec<MemberId>,
-    /// When to look what became of it.
+    /// When [`Witnesses::take_due`] next returns this write.
     due: Instant,
 }
 
@@ -74,7 +74,7 @@ impl Witnessed {
         })
     }
 
-    /// It as members pass it on.
+    /// The write in the form that members send to each other.
     #[must_use]
     pub fn write(&self) -> Write<'_> {
         let value = Some(Value { bytes: &self.value, version: self.client_version });
@@ -92,13 +92,13 @@ pub struct Witnesses {
     budget: Arc<Budget>,
     len: AtomicUsize,
     look_at: AtomicU64,
-    /// By a hash of the request, until when it is not witnessed. A collision only costs a write its fast path.
+    /// Until when a request is declined, indexed by its hash. A collision only costs a write its fast path.
     declined_until: Box<[AtomicU64; 1_024]>,
     by_key: Mutex<HashMap<Key, SmallVec<[Witnessed; 1]>, RandomState>>,
 }
 
 impl Witnesses {
-    /// None yet; they take their memory from `budget`.
+    /// An empty table that takes its memory from `budget`.
     #[must_use]
     pub fn new(budget: Arc<Budget>, seed: u64) -> Self {
         let by_key = Mutex::new(HashMap::with_hasher(RandomState::with_seeds(seed, 10, 11, 12)));
@@ -111,13 +111,13 @@ impl Witnesses {
         }
     }
 
-    /// How many there are.
+    /// The number of witnessed writes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Whether there are none, as always where no member is far away.
+    /// Whether no write is witnessed, which always holds if no member is far away.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -130,12 +130,12 @@ impl Witnesses {
         !self.is_empty() && self.by_key.lock().contains_key(key)
     }
 
-    /// The partitions that have such a key.
+    /// The partitions that have a witnessed write.
     pub fn partitions(&self, partition_of: impl Fn(&Key) -> u16) -> PartitionSet {
         self.by_key.lock().keys().map(partition_of).collect()
     }
 
-    /// The keys that have such a write, in the order of their first writes.
+    /// The keys that have a witnessed write, ordered by the version of each key's first one.
     #[must_use]
     pub fn keys(&self) -> Vec<Key> {
         let mut all: Vec<_> =
@@ -144,8 +144,8 @@ impl Witnesses {
         all.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Keeps a write, unless memory is short. One that is kept already stays as it is, and it is said whether it is the
-    /// same version.
+    /// Stores a witnessed write. Returns `false` if memory is short, the request was declined, or it is already stored
+    /// under another version. A stored write is never replaced.
     pub fn keep(&self, now: Instant, witnessed: Witnessed) -> bool {
         let mut by_key = self.by_key.lock();
         if self.is_declined(now, witnessed.request) {
@@ -175,7 +175,7 @@ impl Witnesses {
         Some(witnessed.clone())
     }
 
-    /// Accepts no delayed copy of a request that may be refused.
+    /// Refuses to witness a request before `until`, so that no delayed copy is accepted of a request that may be refused.
     pub fn decline(&self, request: RequestKey, until: Instant) {
         let _lock = self.by_key.lock();
         self.declined_until(request).store(until.as_nanos(), Ordering::Relaxed);
@@ -191,7 +191,7 @@ impl Witnesses {
         &self.declined_until[request.short() as usize % self.declined_until.len()]
     }
 
-    /// What there is of a key, the oldest first.
+    /// The witnessed writes of a key, the oldest first.
     #[must_use]
     pub fn of_key(&self, key: &Key) -> Vec<Witnessed> {
         if self.is_empty() {
@@ -212,7 +212,8 @@ impl Witnesses {
         by_key.values().flatten().find(|witnessed| request(witnessed.request)).cloned()
     }
 
-    /// A write is here, or will never be. Store it before this call: a read in between would find what was there before it.
+    /// Forgets a witnessed write that has been stored or never will be. Store it first, or a read in between would find
+    /// the old value.
     pub fn release(&self, key: &Key, request: RequestKey) {
         if self.is_empty() {
             return;
@@ -238,7 +239,7 @@ impl Witnesses {
         Instant::from_nanos(self.look_at.load(Ordering::Relaxed))
     }
 
-    /// Those whose coordinator is late, the oldest first. Each comes again after what `patience` says.
+    /// The writes whose coordinator is late, the oldest first. Each is due again after `patience` for its coordinator.
     pub fn take_due(&self, now: Instant, patience: impl Fn(MemberId) -> Duration) -> Vec<Witnessed> {
         if now < self.due_at() {
             return Vec::new();

@@ -29,8 +29,9 @@ impl Replica {
         applied
     }
 
-    /// The same for a write from another member. Returns `None` if, under the key's lock, its turn `has_expired` or a wipeout has
-    /// overtaken it. The tombstone of a later delete may be gone by then. A conditional delete revives nothing, and is not checked.
+    /// [`Self::apply`] for a write from another member. Returns `None` if, under the key's lock, its turn `has_expired`
+    /// or a wipeout has overtaken it. The tombstone of a later delete may be gone by then. A conditional delete revives
+    /// nothing, and is not checked.
     pub(crate) fn apply_unless(
         &self,
         partition: u16,
@@ -184,7 +185,7 @@ impl Replica {
         self.drop_if_refused(partition, write, self.apply(partition, write, true, false).0)
     }
 
-    /// The same for a record of a transfer whose page was [expected](Self::expect_copies).
+    /// [`Self::replace`] for a record of a transfer whose page was [expected](Self::expect_copies).
     pub(super) fn store_copy(&self, partition: u16, write: &Write<'_>) -> WriteOutcome {
         let Ok((outcome, _)) = self.apply_by(partition, write, false, |record| {
             Ok::<_, Infallible>(self.engine.write_copy(partition, &write.key, record))

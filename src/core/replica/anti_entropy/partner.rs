@@ -13,41 +13,41 @@ use std::collections::BTreeMap;
 pub(super) struct Partner {
     pub(super) generation: Generation,
     pub(super) items: VecMap<u16, Item>,
-    /// It keeps tombstones from this time on.
+    /// The peer keeps tombstones from this time on.
     pub(super) tombstones_from: u64,
     /// The earliest `due` of the items.
     pub(super) due: Instant,
     /// When the oldest unanswered comparison was sent.
     pub(super) unanswered_since: Option<Instant>,
-    /// Its last response time, which far exceeds the minimum RTT on a congested link.
+    /// The peer's last response time, which far exceeds the minimum RTT on a congested link.
     pub(super) answer_took: Duration,
     pub(super) summaries: super::summary::Summaries,
     pub(super) tallying: super::tallying::Tallying,
     pub(super) wanted: VecSet<u16>,
-    /// Partitions of which it has records that could not be copied, and when that is retried.
+    /// Partitions in which the peer has records that could not be copied, and when the copy is retried.
     pub(super) uncopied: VecSet<u16>,
     pub(super) retry_at: Instant,
-    /// The last `verified_at` of the partitions of which it has ceased to be a replica.
+    /// The last `verified_at` of each partition of which the peer is no longer a replica.
     pub(super) copied_until: BTreeMap<u16, Instant>,
     pub(super) running: Vec<Running>,
-    /// When one of those pulls last had a response. They share a connection, and wait for each other.
+    /// When any running pull last had a response. The pulls share a connection, and wait for each other.
     pub(super) responded_at: Instant,
-    /// When it last sent a long page.
+    /// When the peer last sent a page of at least `LONG_PAGE_BYTES`.
     pub(super) long_page_at: Instant,
     /// See [`Partner::is_postponed`].
     pub(super) postponed_until: Option<Instant>,
     pub(super) scanning: Option<Scanning>,
-    /// The syncing partitions that it was asked to scan.
+    /// The syncing partitions that were offered to the peer for a log scan.
     pub(super) offered: VecSet<u16>,
     /// The last pull has failed.
     pub(super) has_failed: bool,
-    /// When it was last unreachable or found to have restarted.
+    /// When the peer was last unreachable or found to have restarted.
     pub(super) absent_at: Instant,
-    /// When it was last marked down. It may then have accepted writes for which no member has a hint.
+    /// When the peer was last marked down. It may then have accepted writes for which no member has a hint.
     pub(super) down_at: Instant,
     /// Results that a proof may rest on were discarded since the last tick.
     pub(super) has_restarted: bool,
-    /// A [proof](super::proving) may rest on its results.
+    /// A [proof](super::proving) may rest on comparisons with this peer.
     pub(super) supports_proofs: bool,
 }
 
@@ -61,15 +61,15 @@ pub(super) struct Item {
     pub(super) verified_at: Instant,
     /// When the peer last had all local records. It may have had others too.
     pub(super) equal_at: Instant,
-    /// Its last wipeout.
+    /// The time of the peer's last wipeout.
     pub(super) wiped_at: u64,
-    /// It has values that this node's wipeout refuses.
+    /// The peer has values that this node rejects because they predate its wipeout.
     pub(super) has_wiped_values: bool,
-    /// It serves the partition and lacks nothing.
+    /// The peer serves the partition, and its copy is not incomplete.
     pub(super) is_served: bool,
-    /// The origin of its copy.
+    /// The origin of the peer's copy.
     pub(super) origin: Option<u64>,
-    /// The local root whose data it has confirmed, and when.
+    /// The local root whose data the peer has confirmed having, and when.
     pub(super) covered: Option<(u64, Instant)>,
     /// The roots (local, remote) for which a pull has nothing more to copy.
     pub(super) nothing_new: Option<(u64, u64)>,
@@ -79,7 +79,7 @@ pub(super) struct Item {
 }
 
 impl Partner {
-    /// Whether it is a replica of a partition here, or is handing one off to this node.
+    /// Whether the peer is a replica of a partition here, or is handing one off to this node.
     pub(super) fn shares_data(&self) -> bool {
         !self.items.is_empty() || !self.wanted.is_empty() || !self.running.is_empty()
     }

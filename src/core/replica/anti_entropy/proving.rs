@@ -11,7 +11,8 @@ use crate::replica::proofs::Proof;
 use crate::time::Instant;
 
 impl Partner {
-    /// It may accept writes that do not reach this node, or may have restarted with such writes.
+    /// Records that the peer is unreachable or has restarted, and withdraws the proofs that rest on it. It may have
+    /// writes that never reached this node.
     pub(super) fn note_absent(&mut self, local: &Local, now: Instant) {
         if inject!(local.replica, misses_ignore_absences) {
             return;

@@ -34,9 +34,9 @@ pub(super) const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
 /// is spread out, to about 100,000 listed keys a second per peer.
 const REPAIR_DELAY_PER_RECORD: Duration = Duration::from_micros(10);
 const REPAIR_DELAY_MAX: Duration = Duration::from_secs(300);
-/// The least such delay while this node's data changes.
+/// The minimum repair delay while this node's data is changing.
 const REPAIR_DELAY_MIN: Duration = Duration::from_secs(30);
-/// The partitions by which that is judged.
+/// How many partitions' digests are sampled to detect that the data is changing.
 const SAMPLED_PARTITIONS: usize = 256;
 
 fn repair_delay(usage: &Usage) -> Duration {
@@ -63,14 +63,14 @@ pub(super) struct Running {
     pub(super) asked_at: Option<Instant>,
     stalled_after: Duration,
     pub(super) pull: Pull,
-    /// It has applied a record.
+    /// The pull has applied at least one record.
     has_copied: bool,
     /// The result of [`AntiEntropy::apply_pages`].
     applied: Option<Step>,
 }
 
 impl Partner {
-    /// Its pulls that have not stalled. The first response also waits for the connection and for slow start.
+    /// The pulls from this peer that have not stalled. The first response also waits for the connection and for slow start.
     fn active_pulls(&self, now: Instant) -> impl Iterator<Item = &Running> {
         self.running.iter().filter(move |it| {
             it.asked_at.is_none_or(|at| now.since(at.max(self.responded_at)) < it.stalled_after)
@@ -128,7 +128,8 @@ impl State {
         self.repair_delay = repair_delay(&local.replica.usage()).max(REPAIR_DELAY_MIN * is_changing.into());
     }
 
-    /// Beside an older release a pull copies tombstones that it would otherwise take for collected, so earlier results are void.
+    /// Clears `nothing_new` when an older release makes GC go by age. Pulls then copy tombstones that they skipped as
+    /// collected.
     pub(super) fn follow_gc_rule(&mut self, local: &Local) {
         let by_age = local.replica.collects_by_age();
         if !std::mem::replace(&mut self.collected_by_age, by_age) && by_age {

@@ -7,7 +7,7 @@ use crate::cluster::Turn;
 use crate::replica::state::FullySynced;
 use crate::time::{Duration, Instant};
 
-/// While a member has reported so many hints this recently, pulls would copy the same records.
+/// A member that reports this many hints delays pulls for [`HINTS_EXPECTED_FOR`], since they would copy the same records.
 const MANY_HINTS: u64 = 1_024;
 const HINTS_EXPECTED_FOR: Duration = Duration::from_millis(300);
 /// Pulls wait for hints until this long after the fence.
@@ -18,7 +18,7 @@ const POSTPONED_MAX: Duration = Duration::from_secs(120);
 const POSTPONED_FROM_RECORDS: usize = 10_000;
 
 impl AntiEntropy {
-    /// A member has so many hints left for this node.
+    /// Handles a member's report that it has `count` hints left for this node. Many hints from a nearby member delay pulls.
     pub fn expect_hints(&self, turn: &Turn<'_>, from: u16, count: u64) {
         // A transfer is much faster than hints on a distant link.
         if MANY_HINTS <= count && !turn.view.member(from).peer.is_far() {
@@ -29,7 +29,7 @@ impl AntiEntropy {
 }
 
 impl State {
-    /// A further fence during the sync keeps the earlier time.
+    /// Updates `current_until` while this node syncs after an absence. A further fence during the sync keeps the earlier time.
     pub(super) fn follow_absence(&mut self, local: &Local) {
         let is_returning = local.states.condition().fully_synced != FullySynced::SinceFence;
         let earlier = self.current_until.unwrap_or(Instant::FAR);

@@ -24,7 +24,7 @@ pub(super) struct Scanning {
     scan: LogScan,
     /// The source sends a statement with each response.
     has_statements: bool,
-    /// When it last had a response or waited for the local log.
+    /// When the scan last had a response or waited for the local log.
     advanced_at: Instant,
 }
 

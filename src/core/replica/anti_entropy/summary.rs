@@ -16,10 +16,10 @@ const ALL_PARTITIONS: u16 = u16::MAX;
 /// The exchange of summaries with one member.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Summaries {
-    /// The one that awaits its answer, and when it was sent.
+    /// The summary that awaits an answer, and when it was sent.
     pub(super) asked: Option<(u64, Instant)>,
     differed_at: Instant,
-    /// When the member's last one matched.
+    /// When a summary from the member last matched the local one.
     answered_at: Instant,
 }
 
@@ -97,7 +97,7 @@ impl AntiEntropy {
                 for item in partner.items.values_mut() {
                     (item.equal_at, item.wiped_at, item.differed) = (turn.now, since.wiped_at, None);
                 }
-                // The two take turns, so this node's is the next one. It is never put off twice.
+                // The two members alternate, so this node sends the next summary. It is never postponed twice.
                 let is_next = partner.items.values().all(|item| {
                     turn.now < item.due && item.is_served && partner.summaries.answered_at < item.verified_at
                 });

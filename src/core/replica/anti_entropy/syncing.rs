@@ -86,7 +86,7 @@ impl State {
         }
     }
 
-    /// Records what a copy that was just synced descends from.
+    /// Records the origin of a copy that was just synced, and whether its partition is orphaned.
     fn note_descent(
         &self,
         local: &Local,

@@ -19,20 +19,20 @@ use crate::sorted::VecSet;
 use crate::storage::tally::Checkpoint;
 use serde::{Deserialize, Serialize};
 
-/// In a large cluster, the rounds with each member are one checkpoint apart for this many members.
+/// The interval between tally rounds with a member is one checkpoint per this many members, and at least one.
 const MEMBERS_PER_CHECKPOINT: u32 = 10;
-/// The statement of so many partitions takes about one datagram.
+/// The most partitions per statement, which then takes about one datagram.
 const PARTITIONS_PER_STATEMENT: usize = 48;
 const QUERIES_IN_FLIGHT_MAX: usize = 4;
 /// The pulls for receipts list about this many keys per checkpoint, over all members.
 const LISTED_PER_CHECKPOINT: usize = 50_000;
-/// The longest backoff between such pulls, in checkpoints.
+/// The longest backoff between pulls for receipts, in checkpoints.
 const BACKOFF_MAX: u32 = 32;
 
 /// The body of a [`Notice::Receipts`].
 #[derive(Debug, Serialize, Deserialize)]
 enum Step {
-    /// Also names the checkpoint that covers all the sender's values, for which the receiver needs receipts too.
+    /// A query, and the checkpoint that covers all the sender's values, for which the receiver needs receipts too.
     Ask(Query, Checkpoint),
     /// The sum of the IDs and tallies of the copies.
     Sum {
@@ -55,24 +55,24 @@ struct Query {
     wants_statement: bool,
 }
 
-/// The exchange with one member.
+/// The state of the tally exchange with one member.
 #[derive(Debug, Default)]
 pub(super) struct Tallying {
-    /// The member needs receipts up to here.
+    /// The checkpoint that covers all the member's values. This node's receipts must advance to it.
     needed: Checkpoint,
     pub(super) next_round: Checkpoint,
     /// The unanswered queries of this round.
     queries: Vec<Query>,
     /// The member may have taken receipts that this node has missed.
     pub(super) was_apart: bool,
-    /// The last sum differed. A write that was merely slow makes no second one differ.
+    /// The last sum differed. Statements are requested only after two in a row, since a slow write explains one.
     has_differed: bool,
     /// When partitions may be pulled or offered again, and the last backoff.
     next_pull: Checkpoint,
     backoff: u32,
 }
 
-/// The progress for one partition.
+/// The progress of the receipt for one member's copy of one partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tallied {
     until: Checkpoint,
@@ -287,7 +287,7 @@ impl Partner {
 }
 
 impl Tallying {
-    /// Delays further pulls after some that take this many checkpoints of the budget.
+    /// Delays further pulls by an exponential backoff plus `cost`, the listing budget just used, in checkpoints.
     fn note_pulls(&mut self, sealed: Checkpoint, cost: u32) {
         if self.next_pull <= sealed {
             let is_recurring = sealed <= self.next_pull.plus(2 * self.backoff);
@@ -349,8 +349,8 @@ impl AntiEntropy {
         Some(())
     }
 
-    /// About the checkpoint before which this node's receipts cover a member's values, and whether they do so for every shared
-    /// partition. `None` without any receipt for the member's process.
+    /// Estimates the checkpoint before which this node's receipts cover a member's values. The flag says whether every
+    /// shared partition has a receipt. `None` without any receipt for the member's process.
     pub fn receipts_cover(&self, member: MemberId) -> Option<(Checkpoint, bool)> {
         let state = self.state.lock();
         let shared = state.partners.get(&member)?.items.iter().filter(|(it, _)| state.owned.contains(it));
@@ -380,7 +380,7 @@ impl Local {
         Some(Step::Sum { serial, checkpoint: sealed, sum: partitions.iter().try_fold(0, add).unwrap_or(0) })
     }
 
-    /// The checkpoints for which a listing of these partitions uses up the budget of one of so many members.
+    /// The cost of listing these partitions, in checkpoints, when `sources` members share [`LISTED_PER_CHECKPOINT`].
     fn listing_time(&self, partitions: impl Iterator<Item = u16>, sources: usize) -> u32 {
         let records: usize = partitions.map(|partition| self.replica.size(partition).records).sum();
         ((records * sources + LISTED_PER_CHECKPOINT / 2) / LISTED_PER_CHECKPOINT) as u32

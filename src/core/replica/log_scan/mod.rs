@@ -15,13 +15,13 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use violet_client::members::snapshot::Locator;
 
-/// The first byte of its bulk requests.
+/// The first byte of a log scan's bulk requests.
 pub const LOG_SCAN: u8 = 48;
 /// How often a scan that waits for the local log tries again. A regular tick would leave the disk idle.
 pub const RESUME_EVERY: Duration = Duration::from_millis(4);
 /// Requests in flight, so that the source reads one page while this node applies another.
 const LANES: usize = 2;
-/// A page fills at most one part in this many of the receiver's log buffer.
+/// A page fills at most this fraction (1/n) of the receiver's log buffer.
 const BUFFER_SHARE: usize = 8;
 /// A scan that compaction keeps overtaking ends after this many times the log's initial length.
 const PASSES_MAX: u64 = 2;
@@ -77,13 +77,13 @@ impl LogScan {
         Self { plan, is_planned: false, segments_left: 0, cursors: Vec::new(), in_flight: 0 }
     }
 
-    /// Its partitions; none if the source has declined.
+    /// The partitions being scanned; none if the source has declined.
     #[must_use]
     pub fn partitions(&self) -> &PartitionSet {
         &self.plan.partitions
     }
 
-    /// Whether it awaits no response.
+    /// Whether no request is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.in_flight == 0

@@ -11,13 +11,13 @@ use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
 use crate::replica::receipts::STATEMENT_BYTES_MAX;
 
-/// A page takes no further batch once its records are one part in this many of a segment.
+/// A page takes no further batch once its records reach this fraction (1/n) of a segment.
 const PAGE_SHARE: usize = 16;
 /// Covers the fields of a record beside its value, and the [`Progress`].
 const OVERHEAD_BYTES: usize = 256;
 /// A disk reads about this much in sequence in the time of one random read.
 const SEEK_BYTES: u64 = 64 << 10;
-/// A scan also sends what the receiver has, so it must lack one in this many of a partition's records.
+/// A scan also sends what the receiver has, so the receiver must lack over this fraction (1/n) of a partition's records.
 const MISSING_SHARE: u64 = 4;
 
 /// What a scan reads.
@@ -60,7 +60,7 @@ impl Source<'_> {
         true
     }
 
-    /// `None` if reading the missing values one by one costs less.
+    /// Chooses which offered partitions to scan; `None` if reading the missing values one by one costs less.
     fn plan(&self, log: &Log, offer: &[(u16, u64)]) -> Option<Plan> {
         let (usage, segments) = (self.replica.usage(), log.segment_numbers());
         let (mut partitions, mut missing) = (PartitionSet::default(), 0);

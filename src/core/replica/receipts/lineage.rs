@@ -10,19 +10,19 @@ use super::CopyId;
 use crate::storage::tally::Checkpoint;
 use serde::{Deserialize, Serialize};
 
-/// Further bounds of one ancestor are merged into wider ones.
+/// The most [`LateValues`] bounds per ancestor. Further ones are merged into wider bounds.
 const BOUNDS_MAX: usize = 4;
-/// A restart adds three ancestors. Above this number, the oldest and the newest are kept.
+/// The most ancestors per lineage; a restart adds three. At the limit, one from the middle is dropped.
 const ANCESTORS_MAX: usize = 24;
 
 /// A bound on the versions of some late values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct LateValues {
-    /// Receipts after this checkpoint cover them.
+    /// Receipts after this checkpoint cover the late values.
     sealed: Checkpoint,
-    /// None is older than this.
+    /// None of the values has a version before this checkpoint.
     oldest: Checkpoint,
-    /// None was older than this many checkpoints when it arrived.
+    /// The greatest age of any of the values on arrival, in checkpoints.
     age: u32,
 }
 
@@ -39,11 +39,12 @@ impl LateValues {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Ancestor {
     copy: CopyId,
-    /// It has had all local values before this checkpoint.
+    /// The ancestor has had all local values before this checkpoint.
     until: Checkpoint,
-    /// The values that were late there, in the order of their arrival.
+    /// Bounds on the values that reached the ancestor late, in the order of their arrival.
     late: Vec<LateValues>,
-    /// Set if it is a log, whose receipts state a length: one with at least this length covers all before `until`.
+    /// Set if the ancestor is a log, whose receipts state a length. A receipt for at least this length covers all
+    /// values before `until`.
     log_length: Option<Checkpoint>,
 }
 
@@ -73,7 +74,7 @@ impl Ancestor {
         }
     }
 
-    /// The checkpoint before which it has received no value since `receipt` was sealed.
+    /// The checkpoint below which this ancestor has received no version since `receipt` was sealed.
     fn unchanged_since(&self, receipt: Checkpoint) -> Checkpoint {
         let later = self.late.iter().filter(|late| receipt <= late.sealed);
         later.map(|late| late.oldest.max(receipt.minus(late.age))).fold(receipt, Ord::min)
@@ -125,7 +126,8 @@ impl Lineage {
         self.all().map(|it| it.unchanged_since(since)).fold(since, Ord::min)
     }
 
-    /// Values from `oldest` on arrive while `sealed` is the last checkpoint. They come from a copy with this lineage, if known.
+    /// Records that values with versions from `oldest` on arrive while `sealed` is the last checkpoint. `source` is the
+    /// lineage of the copy that sent them, if known.
     pub(super) fn note_late(&mut self, sealed: Checkpoint, oldest: Checkpoint, source: Option<&Self>) {
         self.own.add_late(LateValues { sealed, oldest, age: sealed.0.saturating_sub(oldest.0) });
         for ancestor in self.ancestors.iter_mut().filter(|ancestor| oldest < ancestor.until) {
@@ -141,7 +143,7 @@ impl Lineage {
         }
     }
 
-    /// All values before `until` come from a copy with this lineage.
+    /// Adds `source` and its ancestors as ancestors, because all local values before `until` come from that copy.
     pub(super) fn inherit(&mut self, source: &Self, until: Checkpoint) {
         for theirs in source.all() {
             if self.find(theirs.copy).is_none() {
@@ -156,7 +158,7 @@ impl Lineage {
         self.add(Ancestor { until, ..earlier });
     }
 
-    /// All values before `until` come from a log of this length.
+    /// Adds a log as an ancestor: all values before `until` were replayed from it when it had this length.
     pub(super) fn add_log_prefix(&mut self, log: CopyId, length: Checkpoint, until: Checkpoint) {
         self.add(Ancestor { copy: log, until, late: Vec::new(), log_length: Some(length) });
     }

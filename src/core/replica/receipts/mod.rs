@@ -32,7 +32,7 @@ use std::sync::Arc;
 use stored::Note;
 use table::Table;
 
-/// Names a copy among those of its partition: a random number of its process, plus its losses.
+/// Identifies a copy of a partition: a random number chosen at process start, incremented whenever the copy loses values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CopyId(pub u64);
 
@@ -57,7 +57,7 @@ struct Book {
     /// See [`Replica::untracked_until`].
     untracked_until: Checkpoint,
     table: Table,
-    /// By partition.
+    /// The lineage of each local copy, indexed by partition.
     lineages: Vec<Arc<Lineage>>,
     /// [`Replica::reloaded_until`], by partition.
     reloaded_until: Vec<Checkpoint>,
@@ -72,9 +72,9 @@ struct Book {
 pub struct Match {
     /// The partition.
     pub partition: u16,
-    /// The local ID before the comparison.
+    /// The local copy's ID before the comparison.
     pub own: CopyId,
-    /// The member's.
+    /// The ID of the member's copy.
     pub theirs: CopyId,
 }
 
@@ -133,7 +133,8 @@ impl Replica {
         self.receipts.0.as_ref().map(Mutex::lock)
     }
 
-    /// The book, with the late values so far, and sealed at least up to a checkpoint.
+    /// Locks the book, seals it at least up to `checkpoint`, and adds the engine's new late values to the lineages.
+    /// `None` if no receipts are kept.
     fn sealed_book(&self, checkpoint: Checkpoint) -> Option<MutexGuard<'_, Book>> {
         let mut book = self.book()?;
         let (before, mut changed) = (book.sealed, Vec::new());
@@ -147,7 +148,7 @@ impl Replica {
             changed
                 .extend(book.change(partition, |it| it.note_late(before, oldest, None)).then_some(partition));
         }
-        // The engine has logged them too, so that they survive one damaged batch.
+        // The engine has logged the late values too, so that their bounds survive one damaged batch.
         self.log_lineages(&mut book, &changed);
         Some(book)
     }
@@ -195,7 +196,8 @@ impl Replica {
         }
     }
 
-    /// Voids the receipts of some partitions, while `lose` drops values that nothing has removed.
+    /// Voids the receipts of some partitions, and runs `lose` under the same lock. `lose` drops values that no write,
+    /// delete, expiry or flush has removed.
     pub(super) fn losing(&self, partitions: impl Iterator<Item = u16>, lose: impl FnOnce()) {
         let Some(mut book) = self.book().filter(|_| !inject!(self, losses_keep_receipts)) else {
             return lose();
@@ -290,7 +292,7 @@ impl Replica {
         self.sealed_book(Checkpoint::ZERO)?.lineage(partition).covered_by(theirs.receipts(partition))
     }
 
-    /// The reverse: the checkpoint before which this node has had every value of that member.
+    /// The checkpoint before which this node has had every value of the member's copy; `None` if no local receipt applies.
     pub(super) fn covers(&self, partition: u16, theirs: &Statement) -> Option<Checkpoint> {
         let book = self.book()?;
         theirs

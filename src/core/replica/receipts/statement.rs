@@ -1,4 +1,4 @@
-//! What a member says about some of its copies, alone or around the response to a bulk request.
+//! A member's report on some of its copies: IDs, receipts, digests and lineages. It is sent alone or before a bulk response.
 //!
 //! Invariant: the checkpoint and the receipts are read before that response, and the lineages after it. So the receipts hold
 //! for what the response lists, and the lineages for what it carries.
@@ -33,7 +33,7 @@ pub enum Purpose {
 pub struct Wrapped<'a> {
     /// The parts of the statement.
     pub purpose: Purpose,
-    /// Its partitions.
+    /// The partitions that the statement describes.
     pub partitions: PartitionSet,
     /// The request itself.
     pub request: &'a [u8],
@@ -46,14 +46,14 @@ impl<'a> Wrapped<'a> {
         encode(self, vec![WRAPPED])
     }
 
-    /// `None` for any other request.
+    /// Decodes a wrapped request; `None` for any other request.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         postcard::from_bytes(bytes.strip_prefix(&[WRAPPED])?).ok()
     }
 }
 
-/// The state of some copies. Its other fields refer to partitions by their position, which keeps them short.
+/// The state of some of a member's copies. To stay short, the fields refer to a partition by its position in `partitions`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Statement {
     #[serde(with = "as_set")]
@@ -96,13 +96,13 @@ impl Statement {
         Some(CopyId(self.run.0.wrapping_add(*self.losses.get(usize::from(self.position(partition)?))?)))
     }
 
-    /// Its digest root, and its tally at the checkpoint.
+    /// A copy's digest root, and its tally at the checkpoint.
     #[must_use]
     pub fn sums(&self, partition: u16) -> Option<(u64, Option<u64>)> {
         self.sums.get(usize::from(self.position(partition)?)).copied()
     }
 
-    /// Its receipts, including one for itself.
+    /// The receipts that a copy holds, including one for itself.
     pub(super) fn receipts(&self, partition: u16) -> impl Iterator<Item = (CopyId, Checkpoint)> {
         let others = self.position(partition).into_iter().flat_map(|at| self.receipts.of(at));
         others.chain(self.copy(partition).map(|copy| (copy, self.checkpoint)))

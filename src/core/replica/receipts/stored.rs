@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Keeps a log entry far below its limit.
+/// The most lineages in one note, which keeps a log entry far below its size limit.
 const LINEAGES_PER_NOTE: usize = 64;
 
 /// The body of an [`Entry::Receipts`], in `postcard`'s encoding. A note that cannot be decoded voids all earlier ones.
@@ -46,8 +46,8 @@ pub fn salvage_note() -> Vec<u8> {
     encode(&Note::Salvaged, Vec::new())
 }
 
-/// An empty [`Note::Raised`], and a byte that is no padding. Release 0.4.0 ignores what follows a note, but takes an unknown note
-/// for damage.
+/// Marks an annex: an empty [`Note::Raised`], then a nonzero byte that cannot be padding. Release 0.4.0 ignores what
+/// follows a note, but treats an unknown note as damage.
 const ANNEX_PREFIX: [u8; 3] = [3, 0, 1];
 
 /// The bytes that [`Replica::log_annex`] has put into an entry, with the entry's padding.
@@ -57,7 +57,7 @@ pub fn annex_of<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
     note.strip_prefix(&ANNEX_PREFIX)
 }
 
-/// The state according to the log entries so far.
+/// The receipts and lineages rebuilt from the log entries replayed so far.
 #[derive(Debug, Default)]
 pub struct ReplayedReceipts {
     /// `None` before the first [`Note::All`].
@@ -143,8 +143,8 @@ fn log_prefix(copy: CopyId, page: u64) -> (CopyId, Checkpoint) {
 }
 
 impl Replica {
-    /// Continues from a log with this latest time, number of entries and page of its last record. One that has lost entries
-    /// proves nothing to others.
+    /// Restores receipts and lineages after a replay. The tuple holds the log's latest time, its number of entries and
+    /// the page of its last record. The receipts of a log that has lost entries are discarded.
     pub fn restore_receipts(
         &self,
         mut replayed: ReplayedReceipts,

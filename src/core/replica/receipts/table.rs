@@ -23,7 +23,7 @@ pub(super) struct Receipt {
     pub(super) copy: CopyId,
     pub(super) until: Checkpoint,
     pub(super) partitions: PartitionSet,
-    /// It covers only a few values that no other receipt does: those of a fallback replica, or of a backup of a directory.
+    /// The receipt covers only a few values that no other does: those of a fallback replica, or of a backup of a directory.
     #[serde(skip)]
     pub(super) is_expendable: bool,
 }
@@ -115,8 +115,8 @@ impl Table {
         self.0.retain(|row| !row.partitions.is_empty());
     }
 
-    /// What follows for a copy that has the holder's values before a checkpoint. A log's length cannot be lowered to that, so
-    /// it is left out unless the log ends before the checkpoint.
+    /// The receipts inherited by a copy that has all the holder's values before `until`. A receipt for a log's length
+    /// cannot be capped at a checkpoint, so it is left out unless the log ends by `until`.
     pub(super) fn limited_to(&self, until: Checkpoint) -> impl Iterator<Item = Receipt> {
         self.0.iter().map(move |row| {
             let mut limited = Receipt { until: row.until.min(until), ..row.clone() };
@@ -137,7 +137,7 @@ impl Table {
         Self(self.0.iter().map(renumber).filter(|row| !row.partitions.is_empty()).collect())
     }
 
-    /// Enforces the limits, and returns the newest receipt that this drops, unless that is expendable.
+    /// Enforces the size limits. Returns the checkpoint of the newest non-expendable receipt dropped, or zero.
     pub(super) fn trim(&mut self) -> Checkpoint {
         let (mut bytes, mut rows) =
             (self.0.iter().map(|row| row.partitions.as_bytes().len()).sum::<usize>(), self.0.len());

@@ -18,9 +18,9 @@ pub(super) enum Stage {
     #[default]
     Open,
     Answered(ReturnHistory),
-    /// Its listing has failed. It is asked again once it can list.
+    /// The member's listing has failed. It is asked again once it can list.
     Deferred,
-    /// At this time.
+    /// The member's answer was evaluated at this time.
     Checked(Instant),
 }
 
@@ -29,7 +29,7 @@ pub(super) enum Stage {
 pub struct Absence {
     /// The last contact before the first outage.
     pub since: Instant,
-    /// The last contact before the latest one.
+    /// The last contact before the latest outage.
     pub(super) began: Instant,
     /// See [`ReturnHistory::was_paused`].
     pub was_paused: bool,
@@ -38,7 +38,7 @@ pub struct Absence {
     /// See [`ReturnHistory::is_exact`].
     pub is_exact: bool,
     pub(super) stage: Stage,
-    /// This node lost all members at once, or more than were left on its side.
+    /// This node lost all members at once. `is_minority`: it lost more than remained on its side, or was paused.
     pub(super) is_alone: bool,
     pub(super) is_minority: bool,
     /// Both sides kept running, so each may have writes that the other lacks.

@@ -23,13 +23,13 @@ use crate::time::Instant;
 /// What the log said when this process started. Times are cluster time.
 #[derive(Clone, Debug, Default)]
 pub struct StoredDirectory {
-    /// Its cluster; 0 if unknown.
+    /// The ID of the directory's cluster; 0 if unknown.
     pub cluster: u64,
-    /// The member that wrote it.
+    /// The member that wrote the directory.
     pub writer: MemberId,
-    /// Its latest time.
+    /// The latest time in the log.
     pub until: Instant,
-    /// When it was last in sync.
+    /// When the directory's node was last in sync.
     pub synced_until: Instant,
     /// The members that were absent, and the last contact with each.
     pub departed: VecMap<MemberId, Instant>,
@@ -51,13 +51,13 @@ pub(super) struct DirectoryCheck {
 }
 
 impl Reconciler {
-    /// The process has loaded a data directory.
+    /// Records the data directory that the process has loaded.
     pub fn on_restored(&self, stored: StoredDirectory) {
         self.state.lock().directory.stored = stored;
     }
 
-    /// Whether a member's answer to a catch-up counts yet. If its history is still needed, this requests it. Release `5895255`
-    /// includes its last contact and its partitions in that answer.
+    /// Whether a member's answer to a catch-up poll may be accepted. If its GC history is still needed, this requests
+    /// it. Early 0.1.0 includes its last contact and its partitions in the answer instead.
     pub fn has_history_of(
         &self,
         turn: &mut Turn<'_>,
@@ -90,7 +90,7 @@ impl Reconciler {
         }
     }
 
-    /// The node starts without these members of its previous cluster.
+    /// Defers the directory check with these members of the previous cluster, because the node starts without them.
     pub fn defer(&self, absent: &VecSet<MemberId>) {
         if self.local.states.condition().is_unverified() {
             self.state.lock().directory.deferred.extend(absent);
@@ -177,7 +177,7 @@ impl DirectoryCheck {
             let since = Instant::from_nanos(missed_since(stored.synced_until.as_nanos(), history));
             since.as_nanos() < history.horizon && (since - REPAIRED_WITHIN).as_nanos() < history.purged_until
         };
-        // A live member may have been filled after another one had collected them.
+        // A live member may have been filled after another one had collected the tombstones.
         let has_missed_any = self.histories.values().filter(|it| it.is_live).any(has_missed_tombstones);
         self.deferred.retain(|member| !self.histories.contains_key(member));
         for (member, history) in self.histories.iter().filter(|(member, _)| self.evaluated.insert(**member)) {
@@ -228,7 +228,8 @@ impl StoredDirectory {
         }
     }
 
-    /// The member is about to forget the absence, but this node may restart again before it has those writes.
+    /// Marks the writes made while apart from a member as unreplicated. The member is about to forget the absence, but
+    /// this node may restart again before the member has those writes.
     fn mark_writes_made_apart(&self, local: &Local, now: Instant, assumed: &Assumed) {
         let contact = Instant::from_nanos(assumed.times.until) + DEPARTURE_MARGIN;
         if contact + DEPARTURE_MARGIN < self.until

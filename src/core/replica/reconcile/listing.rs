@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The first byte of the bulk request. The latest acceptable origin and a [`PageRequest`] follow.
 const VOUCH: u8 = 40;
 
-/// The request that a voucher gets.
+/// The kind of listing request that a voucher gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// Each page comes with its receipts.
@@ -32,9 +32,9 @@ pub(super) enum Format {
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) partition: u16,
-    /// What it said before the first page.
+    /// The voucher's statement that came with the partition's first page.
     pub(super) statement: Option<Arc<Statement>>,
-    /// Sorted once the listing is complete. A collision only keeps a record.
+    /// The hashes of the listed keys, sorted once the listing is complete. A collision only keeps a record.
     hashes: Vec<u64>,
     is_truncated: bool,
 }
@@ -146,7 +146,7 @@ impl Lister {
         Some(listings)
     }
 
-    /// The page counts as complete if the voucher stands by it.
+    /// Splits a response into its statement, if any, and its page. `is_complete` says whether the page may be pruned against.
     fn decode<'a>(&self, response: &'a [u8]) -> Option<(Option<Arc<Statement>>, Page<'a>)> {
         let unconditional = |bytes| Some(Page { is_complete: true, ..Page::decode(bytes)? });
         Some(match self.format {

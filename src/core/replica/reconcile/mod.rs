@@ -37,7 +37,7 @@ use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
 
-/// A member may have missed the writes of this much time before its last frame.
+/// A member may have missed writes from up to this long before its last frame.
 pub const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);
 /// A node whose GC has come this close to a member's departure is short of memory and cannot wait for it, so the member prunes.
 pub const COLLECTING_WITHIN: Duration = Duration::from_secs(3);
@@ -88,8 +88,8 @@ impl Reconciler {
         }
     }
 
-    /// Whether a member may have this node's records, or with `None` a client. A client's copy is safe during the check of a
-    /// return, because an outdated node is syncing.
+    /// Whether this node may send its records to a member, or to a client if `member` is `None`. A client may copy
+    /// during the check of a return, because an outdated node is syncing.
     pub fn may_share(&self, member: Option<MemberId>) -> bool {
         let is_checked =
             |member| self.has_returned_to(member) && !self.state.lock().directory.deferred.contains(&member);
@@ -108,7 +108,7 @@ impl Local {
     }
 }
 
-/// A member that is reachable, and has not withdrawn because TCP does not reach it.
+/// Looks up a member, unless it is unusable or has withdrawn because TCP does not reach it.
 fn able_to_list<'a>(turn: &Turn<'a>, id: MemberId) -> Option<(u16, &'a Member)> {
     let index = turn.view.index_of(id).filter(|index| turn.is_usable(*index))?;
     let member = turn.view.member(index);

@@ -32,9 +32,9 @@ const TICKET_MARK: u64 = 1 << 63;
 pub(super) struct Assumed {
     /// The version times, which end [`DEPARTURE_MARGIN`] before its last contact with this node.
     pub(super) times: Period,
-    /// Except for the writes that the log marks as unreplicated.
+    /// The version times excluded from `times`, because the log marks their writes as unreplicated.
     pub(super) except: Period,
-    /// When this node was last in sync with it. The voucher's copies must go back that far.
+    /// When this node was last in sync with the voucher. The voucher's copies must go back that far.
     pub(super) synced_until: Instant,
     /// The voucher has been in sync since it started.
     pub(super) is_live: bool,
@@ -44,31 +44,31 @@ pub(super) struct Assumed {
 #[derive(Debug)]
 pub(super) struct Voucher {
     member: MemberId,
-    /// Its process. The next one may have other data.
+    /// The generation of the voucher's process. After a restart it may have other data.
     generation: Generation,
     assumed: Assumed,
     lister: Lister,
-    /// The partitions to list again under [`Assumed`], because it has no receipt for them.
+    /// The partitions to list again under [`Assumed`], because the voucher has no receipt for them.
     unreceipted: Vec<u16>,
-    /// Its release answers for `uncovered` values. They are asked for before the listing continues.
+    /// The voucher's release answers lookups of `uncovered` values. These lookups precede the next listing request.
     retains_tombstones: bool,
     uncovered: Uncovered,
 }
 
-/// A comparison with one voucher after the other.
+/// One pruning run, which compares the local records with each voucher's listing in turn.
 #[derive(Debug, Default)]
 pub(super) struct Prune {
-    /// The last one is current.
+    /// The remaining vouchers. The last one is being listed.
     vouchers: Vec<Voucher>,
     failed: Vec<Voucher>,
-    /// Its completed listings, and where the local scan of the last one continues.
+    /// The current voucher's completed listings, and where the local scan for the last one continues.
     listings: Vec<Listing>,
     scan_cursor: Cursor,
     in_flight: Option<u64>,
     is_retrying: bool,
     /// The partitions that were compared with at least one voucher.
     pruned: PartitionSet,
-    /// It does not end before this local time.
+    /// The run does not end before this local time.
     pub(super) lasts_until: Instant,
     /// The records dropped.
     pub(super) dropped: u64,
@@ -117,7 +117,7 @@ impl Prune {
         self.vouchers.is_empty()
     }
 
-    /// At the end, the vouchers that have failed before a partition that no other one has listed.
+    /// The failed vouchers that left a partition unlisted which no other voucher has covered. Call it after the run.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = MemberId> {
         self.failed.iter().filter(|voucher| !self.is_redundant(voucher)).map(|voucher| voucher.member)
     }
@@ -215,7 +215,8 @@ impl Prune {
         self.advance(local, turn);
     }
 
-    /// Scans the partitions that are listed. Returns whether the next request is due.
+    /// Scans the listed partitions, and prunes the unlisted values or queues them for a lookup. Returns whether the
+    /// next request is due.
     fn drop_unlisted(&mut self, local: &Local, outbox: &mut Outbox) -> bool {
         let (replica, mut budget) = (&local.replica, local.replica.limits().discards_per_tick);
         while let Some((listing, voucher)) = self.listings.last().zip(self.vouchers.last_mut())
@@ -270,7 +271,8 @@ impl Assumed {
     }
 }
 
-/// The version times of the local values that a listed copy has had, and the exceptions; `None` if it has no receipt.
+/// Which local values the voucher's copy once had: the period of their version times, and a period to exclude from it.
+/// `None` if the voucher's statement has no applicable receipt.
 fn times_held(local: &Local, listing: &Listing, assumed: &Assumed) -> Option<(Period, Period)> {
     let (replica, none) = (&local.replica, Period::default());
     let before = |time: u64| Period { from: 0, until: time.saturating_sub(1) };

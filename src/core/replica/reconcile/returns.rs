@@ -28,7 +28,7 @@ pub(super) struct Returns {
     pub(super) prune: Option<Prune>,
     /// A reachable member has not answered, or the prune is running.
     is_checking: bool,
-    /// The last period in which this node was not in sync; it has no end while that lasts.
+    /// The start and end of the last period in which this node was not in sync. The end is `None` while it lasts.
     gap: (Instant, Option<Instant>),
     /// When a partition of this node was last syncing, and when any member's was.
     syncing_at: Instant,
@@ -40,7 +40,7 @@ pub(super) struct Returns {
 }
 
 impl Reconciler {
-    /// Whether no check of a return keeps this node's records and hints from a member.
+    /// Whether this node may send records and hints to a member: no pause or outage still has to be checked.
     pub fn has_returned_to(&self, member: MemberId) -> bool {
         let returns = &self.state.lock().returns;
         !returns.is_checking
@@ -151,7 +151,7 @@ impl Reconciler {
 }
 
 impl Local {
-    /// When a pause began that is long enough to count, if it is not recorded yet. Catching up between pauses is no absence.
+    /// The start of an unrecorded pause of at least [`OUTAGE_MIN`]. Time spent catching up between pauses does not count.
     fn unrecorded_pause(&self) -> Option<Instant> {
         let pauses = self.states.unrecorded_pauses()?;
         let began = self.clock.time_at(pauses.began);
@@ -159,7 +159,7 @@ impl Local {
         (is_long && self.tracks_absences()).then_some(began)
     }
 
-    /// Strict mode, which has no tombstones, keeps no receipts.
+    /// Whether outages are tracked: only after joining, and not in strict mode, which has no tombstones or receipts.
     fn tracks_absences(&self) -> bool {
         self.replica.receipts.are_kept()
             && self.states.condition().has_joined()
@@ -208,7 +208,7 @@ impl Returns {
         }
     }
 
-    /// The partitions of a minority may have moved to members that it has never met.
+    /// Extends an outdated minority's check to members that it may never have met, because its partitions may have moved there.
     fn include_newcomers(&mut self, turn: &Turn<'_>) {
         let is_outdated = |absence: &&Absence| absence.is_minority && has_missed_tombstones(absence);
         let Some(outdated) = self.absences.0.values().find(is_outdated) else { return };

@@ -25,7 +25,7 @@ use std::ops::Range;
 /// When a wait for good copies is logged first, and how often after that.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// The partitions that such a line lists.
+/// The most partitions that a warning lists by number.
 const NAMED_PARTITIONS: usize = 8;
 
 /// The state of a node whose log has lost entries.
@@ -33,10 +33,10 @@ const NAMED_PARTITIONS: usize = 8;
 pub(super) struct Salvage {
     /// The version times between which the lost entries were written.
     period: Range<u64>,
-    /// The partitions that they may belong to.
+    /// The partitions that the lost entries may belong to.
     partitions: PartitionSet,
     answers: VecMap<MemberId, Copies>,
-    /// Set when the wait begins.
+    /// When the next warning is due; `None` until the wait for good copies begins.
     warn_at: Option<Instant>,
 }
 
@@ -82,14 +82,14 @@ impl Salvage {
 }
 
 impl Reconciler {
-    /// The log has lost entries of this period, which may belong to these partitions.
+    /// Records that the log has lost entries of this period, which may belong to these partitions.
     pub fn on_salvaged(&self, period: Range<u64>, partitions: PartitionSet) {
         self.local.replica.completeness.set_salvaged(true);
         self.state.lock().directory.salvage =
             Some(Salvage { period, partitions, answers: VecMap::new(), warn_at: None });
     }
 
-    /// The same two, until the node is in sync.
+    /// The period and partitions of the lost log entries; `None` if none were lost or the node has synced since.
     pub fn damage(&self) -> Option<(Range<u64>, PartitionSet)> {
         self.state.lock().directory.salvage.as_ref().map(|it| (it.period.clone(), it.partitions.clone()))
     }

@@ -13,7 +13,7 @@ use violet_client::Key;
 
 /// The first byte of the bulk request. The keys follow in `postcard`'s encoding.
 const LOOK_UP: u8 = 43;
-/// The keys in one request.
+/// The most keys in one request.
 const KEYS_MAX: usize = 1_024;
 
 /// What a voucher knows of one key.
@@ -68,7 +68,7 @@ impl Uncovered {
     }
 }
 
-/// The voucher's response; `None` for any other request.
+/// Answers a lookup request on the voucher; `None` for any other request.
 pub fn look_up(replica: &Replica, partition_of: impl Fn(&[u8]) -> u16, request: &[u8]) -> Option<Vec<u8>> {
     let keys: Vec<&[u8]> = postcard::from_bytes(request.strip_prefix(&[LOOK_UP])?).ok()?;
     let answer = |key: &[u8]| {

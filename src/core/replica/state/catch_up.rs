@@ -17,7 +17,7 @@ pub(super) struct CatchUp {
     /// When the node was fenced, in this round or in an unfinished earlier one.
     pub(super) since: Instant,
     pub(super) completions: Completions,
-    /// The best kind of member that has answered.
+    /// The most up-to-date kind of member that has answered.
     pub(super) answered_by: Option<Responder>,
     known: VecSet<MemberId>,
     /// Members whose frames were dropped as stale. They are running, even if gossip has them down.
@@ -29,9 +29,9 @@ pub(super) struct CatchUp {
 /// How current a member's knowledge of the cluster is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Responder {
-    /// It was paused as well.
+    /// The member was paused as well.
     Paused,
-    /// It kept running.
+    /// The member kept running.
     Running,
 }
 
@@ -40,11 +40,11 @@ pub enum Responder {
 pub struct Answer {
     /// The round of the poll.
     pub round: u64,
-    /// Hints that it has yet to deliver.
+    /// The hints that the member has yet to deliver.
     pub hints: u64,
-    /// Its reply cache is not empty.
+    /// The member's reply cache is not empty.
     pub has_completions: bool,
-    /// Its own state.
+    /// Whether the member was paused too.
     pub responder: Responder,
 }
 
@@ -72,7 +72,7 @@ impl CatchUp {
         }
     }
 
-    /// The `awaited` members are never abandoned.
+    /// Returns the members to poll now, or that the round is complete. The `awaited` members are never abandoned.
     pub(super) fn poll(
         &mut self,
         is_due: impl Fn(MemberId) -> bool,

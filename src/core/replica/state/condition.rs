@@ -39,7 +39,7 @@ pub enum Join {
 /// The progress of a planned leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leave {
-    /// There is none.
+    /// The node is not leaving.
     None,
     /// The node is copying its data to the other members.
     HandingOff,

@@ -57,7 +57,7 @@ pub struct ReplicaStates {
     condition: AtomicCell<Condition>,
     /// By partition: why it must be compared with the other replicas before it is served.
     syncing: Box<[AtomicCell<Option<SyncReason>>]>,
-    /// In nanoseconds.
+    /// The time of the last fence, in nanoseconds.
     fenced_at: AtomicU64,
     heartbeats: Heartbeats,
     started_at: Instant,
@@ -92,9 +92,9 @@ struct History {
 /// One pause, or several without a completed catch-up between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pauses {
-    /// The start of the first.
+    /// The start of the first pause.
     pub began: Instant,
-    /// The end of the last.
+    /// The end of the last pause.
     pub ended: Instant,
     /// How long the node was running in between.
     pub running: Duration,
@@ -126,7 +126,7 @@ impl ReplicaStates {
         }
     }
 
-    /// Returns the previous condition.
+    /// Applies an event to the node's condition, and returns the previous condition.
     fn apply(&self, _lock: &History, event: Event) -> Condition {
         self.condition.swap(self.condition().after(event))
     }
@@ -160,7 +160,8 @@ impl ReplicaStates {
         history.dropped_write_at = None;
     }
 
-    /// The pauses up to this time are too short to matter, or have become an absence, which keeps their start until it is checked.
+    /// Forgets the pauses that ended by `until`. They are too short to matter, or have become an absence, which keeps
+    /// their start until it is checked.
     pub fn on_pauses_recorded(&self, until: Instant) {
         self.history.lock().pauses.take_if(|pauses| pauses.ended <= until);
     }
@@ -206,7 +207,7 @@ impl ReplicaStates {
         })
     }
 
-    /// A layout assigns a partition to this node. Call it before a worker can see that layout.
+    /// Marks a partition that a new layout assigns to this node as syncing. Call it before a worker can see that layout.
     pub fn begin_sync(&self, partition: u16) {
         let _ = self.syncing[usize::from(partition)].compare_exchange(None, Some(SyncReason::Assigned));
     }
@@ -235,7 +236,7 @@ impl ReplicaStates {
         }
     }
 
-    /// No partition of this node was syncing at some time in this round.
+    /// Records that all partitions of this node are in sync, unless a new round has begun.
     pub fn on_all_synced(&self, round: u64) {
         let history = self.history.lock();
         if history.catch_up.round == round {
@@ -278,7 +279,7 @@ impl ReplicaStates {
         has_changed
     }
 
-    /// Applies the latest review of the peers' silence.
+    /// Sets the [`Network`] state from the latest isolation check. `connected_at` is the last contact with the majority.
     pub fn on_isolation_review(&self, review: &Review, is_minority: bool, connected_at: Instant) {
         let mut history = self.history.lock();
         let since = history.isolation.map_or(connected_at, |(since, _)| since);
@@ -298,7 +299,7 @@ impl ReplicaStates {
         self.apply(&history, Event::Directory(directory));
     }
 
-    /// The restored data contains no key that was deleted and forgotten.
+    /// Records that the restored data was checked for deleted keys whose tombstones are gone, and may be shared.
     pub fn on_directory_verified(&self) {
         self.apply(&self.history.lock(), Event::Directory(Directory::Verified));
     }

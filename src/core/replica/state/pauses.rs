@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Workers share their heartbeat, so they write it only once in this many nanoseconds.
 const WORKER_PRECISION: u64 = 1_000_000;
 
-/// In nanoseconds, because every datagram reads them.
+/// The heartbeat times and the fence timeout. They are atomic nanoseconds, because every datagram reads them.
 #[derive(Debug)]
 pub(super) struct Heartbeats {
     fence_after: AtomicU64,
@@ -65,7 +65,8 @@ impl ReplicaStates {
         self.renew(&self.heartbeats.controller, now);
     }
 
-    /// A turn that began earlier precedes the last fence, or has lasted so long that a retry may have bypassed this node.
+    /// The earliest start of a turn that is still valid. An earlier one precedes the last fence, or has lasted so long
+    /// that a retry may have bypassed this node.
     #[inline]
     #[must_use]
     pub fn turns_valid_from(&self) -> Instant {
@@ -87,7 +88,8 @@ impl ReplicaStates {
             && self.end_pause(controller, last, now)
     }
 
-    /// The same for the workers, and their heartbeat: peers skip a node whose workers stall, even if its controller runs.
+    /// Renews the workers' heartbeat, and returns whether this call fenced the node because they were paused. Peers
+    /// skip a node whose workers stall, even if its controller runs.
     #[inline]
     pub fn check_workers(&self, now: Instant) -> bool {
         let Heartbeats { fence_after, workers, .. } = &self.heartbeats;

@@ -11,11 +11,11 @@ use crate::replica::proofs::Proof;
 /// What this node knows about its copy of one partition.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyStatus {
-    /// Whether it receives and serves writes.
+    /// Whether the copy receives and serves writes.
     pub state: ReplicaState,
-    /// What it lacks, apart from the writes that a pending sync will bring. Never [`Coverage::Stale`].
+    /// What the copy lacks, apart from the writes that a pending sync will bring. Never [`Coverage::Stale`].
     pub contents: Coverage,
-    /// It was compared with every other replica since either of them was last absent.
+    /// The copy was compared with every other replica since either of them was last absent.
     is_compared: bool,
 }
 
@@ -26,19 +26,19 @@ impl CopyStatus {
         if self.state.has_current_records() { self.contents } else { self.contents.max(Coverage::Stale) }
     }
 
-    /// Whether it is in sync, and knows of no record that it lacks.
+    /// Whether the copy is in sync, and is not known to lack any record.
     #[must_use]
     pub fn is_complete(self) -> bool {
         self.coverage() == Coverage::Complete
     }
 
-    /// Whether the other replicas have confirmed that.
+    /// Whether the copy is complete, and comparisons with all other replicas have confirmed it.
     #[must_use]
     pub fn is_confirmed(self) -> bool {
         self.is_complete() && self.is_compared
     }
 
-    /// Whether it was complete when it was last in sync.
+    /// Whether the copy was complete when it was last in sync.
     #[must_use]
     pub fn has_no_gap(self) -> bool {
         self.contents == Coverage::Complete

@@ -8,11 +8,11 @@ use crate::time::Instant;
 /// What anti-entropy knows of another replica's copy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Source {
-    /// Everything that it held at this time was copied, as far as it fits.
+    /// Everything that the replica held at this time was copied here, as far as it fits.
     pub verified_at: Instant,
-    /// It is in sync itself.
+    /// The replica is in sync itself.
     pub is_in_sync: bool,
-    /// Some of its records did not fit.
+    /// Some of the replica's records did not fit here.
     pub has_uncopied: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps the two timeouts of the invariant consistent across differently configured nodes.
+//! Keeps the fence timeout below the peers' suspicion timeouts, even if the nodes are configured differently.
 //!
 //! Invariant: a node fences itself after a shorter pause than the silence after which any peer skips it. Members report
 //! their `suspect-after-ms`, and each node lowers its own `fence-after-ms` as far as needed.
