@@ -7,7 +7,7 @@
 //! Invariant: where a floor is involved, only members with the same scope compare or copy records.
 //!
 //! A cache that is over half full evicts all its keys when it joins a larger one, because its next eviction would
-//! otherwise take all older keys of that cluster. Release `111c48e` takes the highest floor in a log, so a node whose
+//! otherwise take all older keys of that cluster. Late 0.1.0 takes the highest floor in a log, so a node whose
 //! floor falls compacts its whole log to allow a rollback.
 
 pub(super) mod delayed_flush;
@@ -38,7 +38,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The first member names the scope of a new cluster. The others wait this long for it before they name their own.
 const FOUNDER_WITHIN: Duration = Duration::from_secs(1);
 
-/// In a large cluster, members that were reminded once get one further reminder in so many. Comparisons carry the floor too.
+/// Once every member of a large cluster was reminded of the floors, only one in this many further reminders is sent.
+/// Comparisons carry the floor too.
 const ROUTINE_ONE_IN: u64 = 20;
 
 /// What this node knows of the members' scopes.
@@ -50,10 +51,10 @@ struct Scope {
     familiar: VecSet<MemberId>,
     merge: Option<Merge>,
     joined_at: Option<Instant>,
-    /// What all members were sent, and the member that was sent it again last.
+    /// The floors last sent to all members. `reminded` is the index of the member whose turn for a reminder came last.
     announced: Floors,
     reminded: u16,
-    /// The ticks since then.
+    /// The ticks since the floors last changed.
     unchanged_for: u64,
 }
 
@@ -61,7 +62,7 @@ struct Scope {
 #[derive(Debug)]
 struct Merge {
     theirs: Floors,
-    /// This node's floor when it began.
+    /// This node's floor when the merge began.
     floor: u64,
 }
 
@@ -73,7 +74,7 @@ pub(super) struct LoggedFloors {
 }
 
 impl LoggedFloors {
-    /// Call it after `persisted` has learned the entry.
+    /// Applies a replayed entry. Call it after `persisted` has learned the entry.
     #[inline]
     pub(super) fn learn(&mut self, entry: &Entry<'_>, persisted: &PersistedState) {
         if let Entry::Floor { time } = *entry {
@@ -130,7 +131,7 @@ impl FloorExchange {
         }
     }
 
-    /// Continues from a log. The floor of an older release applies to the cluster that the log names.
+    /// Restores the floors from a replayed log. The floor of an older release applies to the cluster that the log names.
     pub(super) fn restore_floors(&self, logged: LoggedFloors, persisted: &PersistedState) {
         let has_evicted = logged.floor < self.replica.eviction.floor();
         self.shared.raise_floor(logged.floor.max(self.replica.eviction.floor()));
@@ -236,7 +237,7 @@ impl FloorExchange {
             false => (turn.view.alive_count() as u32).saturating_sub(scope.size(turn)),
         };
         if scope.merge.is_none() && !own.union(&theirs).has_scope_of(&own) && scope.size(turn) <= others {
-            // Its copies lack the other cluster's keys and completion records, so they must not answer for them.
+            // This node's copies lack the other cluster's keys and completion records, so they must not answer for them.
             self.states.fence(turn.now, SyncReason::Reconnected, turn.now);
         }
         if own.is_foreign_to(&theirs) && scope.merge.is_none() && scope.size(turn) < report.members {
@@ -297,7 +298,7 @@ impl FloorExchange {
         is_admitted
     }
 
-    /// The same without a message.
+    /// Whether repair with a member may proceed: no floor or wipeout is involved, or both have the same scope. Sends nothing.
     pub(super) fn is_in_scope(&self, member: &Member, wiped_at: u64) -> bool {
         let has_floor =
             self.replica.eviction.with_floors(|floors| floors.iter().any(|(_, floor)| ACTIVATED < floor));
@@ -342,7 +343,7 @@ impl FloorExchange {
         }
     }
 
-    /// Returns `false` if the cluster has no ID yet.
+    /// Starts and persists a scope under the cluster's ID. Returns `false` if the cluster has no ID yet.
     fn found_scope(&self) -> bool {
         let cluster = self.metadata.cluster();
         if cluster != 0 {

@@ -22,9 +22,9 @@ pub(super) struct Horizon {
     replica: Arc<Replica>,
     current: AtomicU64,
     highest: AtomicU64,
-    /// The local time of its last computation.
+    /// The local time at which the horizon was last computed.
     computed_at: AtomicU64,
-    /// The local time before which it does not advance.
+    /// The local time before which the horizon does not advance.
     held_until: AtomicU64,
     /// The newest tombstone that other members or earlier processes have collected.
     purged_elsewhere: AtomicU64,
@@ -51,17 +51,17 @@ impl Horizon {
         self.current.load(Relaxed)
     }
 
-    /// The largest value that it has had.
+    /// The highest horizon so far.
     pub(super) fn highest(&self) -> u64 {
         self.highest.load(Relaxed)
     }
 
-    /// Takes that value from an earlier process.
+    /// Restores the highest horizon of an earlier process.
     pub(super) fn restore(&self, highest: u64) {
         self.highest.store(highest, Relaxed);
     }
 
-    /// Whether it should be computed again.
+    /// Whether the horizon should be computed again.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         SWEEP_EVERY <= now.since(Instant::from_nanos(self.computed_at.load(Relaxed)))
     }
@@ -74,7 +74,7 @@ impl Horizon {
         self.highest.fetch_max(horizon, Relaxed);
     }
 
-    /// Keeps it from advancing for a while.
+    /// Keeps the horizon from passing its highest value for [`HORIZON_HELD_FOR`].
     pub(super) fn hold(&self, now: Instant) {
         self.held_until.store((now + HORIZON_HELD_FOR).as_nanos(), Relaxed);
     }

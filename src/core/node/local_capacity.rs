@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_client::members::room::{Demand, Room, Space};
 
-/// What an entry of the log takes beside key and value.
+/// The overhead of a log entry, excluding key and value.
 pub(super) const ENTRY_BYTES: usize = 48;
 /// Memory is taken in chunks, and indexes can keep the last one out of reach. A large demand gets one chunk as a margin,
 /// and a small one this fraction (1/n) of its size.
@@ -51,7 +51,7 @@ impl LocalCapacity {
         }
     }
 
-    /// Takes the free space of the data directory's filesystem.
+    /// Records the free space of the data directory's filesystem.
     pub fn note_free_space(&self, free_bytes: u64) {
         let held_bytes = self.replica.log_state().map_or(0, |log| log.held_bytes);
         // Whole slots, so that other users of the filesystem rarely change the node's report.
@@ -64,7 +64,7 @@ impl LocalCapacity {
         (1..log_bytes).contains(&self.disk_bytes.load(Ordering::Relaxed))
     }
 
-    /// The size of the files in which its log grows.
+    /// The size of one slot file, the unit in which the log grows.
     pub(super) fn slot_bytes(&self) -> u64 {
         self.replica.local_log().map_or(SEGMENT_BYTES, |log| log.geometry().segment_bytes()) as u64
     }
@@ -131,7 +131,7 @@ impl LocalCapacity {
         }
     }
 
-    /// With `values=disk`, the tighter of the memory for keys and `disk-mib`.
+    /// The needed and free memory for a demand. With `values=disk`, the figures for `disk-mib` instead if it would be exceeded.
     fn capacity_for(&self, demand: &Demand) -> Space {
         let space = |cost: u64, free_bytes: usize| Space {
             needed_bytes: cost.saturating_add((cost / MARGIN_SHARE).min(CHUNK_BYTES as u64)),

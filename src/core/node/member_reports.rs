@@ -33,7 +33,8 @@ const REPORT_EVERY_PER_MEMBER: Duration = Duration::from_millis(20);
 const REQUEST_AFTER: Duration = Duration::from_secs(5);
 /// A change of the live bytes is reported when it exceeds the capacity divided by this.
 const FILL_STEPS: u64 = 200;
-/// The same without waiting for the interval, so that a capacity check right after a bulk load sees it.
+/// A change of over this fraction (1/n) of the capacity is reported at once, so that a capacity check right after a
+/// bulk load sees it.
 const URGENT_FILL_STEPS: u64 = 50;
 
 /// The reports of all members.
@@ -43,7 +44,7 @@ struct Reports {
     serial: u64,
     sent_at: Instant,
     members: VecMap<MemberId, Exchange>,
-    /// At least the partitions that any report calls orphaned. No other one needs a walk through the members.
+    /// A superset of the partitions that any report calls orphaned. Other partitions need no search through the reports.
     orphaned: PartitionSet,
 }
 
@@ -215,7 +216,7 @@ impl MemberReports {
         })
     }
 
-    /// Whether a placed member has reported that it is about to evict, which it does for all.
+    /// Whether a placed member has reported that it is nearly full. Its eviction would raise the floor of all members.
     pub(super) fn is_any_peer_nearly_full(&self, turn: &Turn<'_>) -> bool {
         let reports = self.reports.lock();
         let placed = turn.view.members().iter().filter(|member| turn.view.is_placed(member.id));

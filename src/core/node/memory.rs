@@ -11,11 +11,11 @@ const MIB: usize = 1024 * 1024;
 const WORKER_BYTES: usize = 256 * 1024;
 /// The buffers that any thread may keep between jobs. Their untouched pages take no memory.
 pub const KEPT_BYTES_PER_THREAD: usize = 208 * 1024;
-/// What all threads together may keep beyond that. The fixed overhead covers it.
+/// The buffer bytes that all threads together may keep beyond [`KEPT_BYTES_PER_THREAD`]. The fixed overhead covers them.
 pub const KEPT_BYTES_SHARED: usize = 4 * MIB;
-/// The client datagrams of one receive call of a worker, with `worker-receive=on`.
+/// The most client datagrams in one receive call of a worker, with `worker-receive=on`.
 pub const WORKER_CLIENT_SLOTS: usize = 8;
-/// The same for the datagrams of members.
+/// The most peer datagrams in one receive call of a worker, with `worker-receive=on`.
 pub const WORKER_PEER_SLOTS: usize = 4;
 /// The highest default worker count. More workers have shown no gain, and a container may see all cores of its host.
 pub const DEFAULT_WORKERS_MAX: usize = 15;
@@ -36,7 +36,7 @@ const JOB_BATCHES_COVERED: usize = 8;
 const JOBS_PER_WORKER: usize = 4;
 /// The reader threads of `values=disk`.
 const READERS: usize = 4;
-/// Their stacks and outboxes, the operations that wait for them, and the buffers of compaction.
+/// The memory for the reader threads' stacks and outboxes, the operations that wait for them, and compaction's buffers.
 const READERS_BYTES: usize = 2 * MIB;
 /// The buffers that a memcached connection may always have.
 pub const CONNECTION_BYTES: usize = 4 * 1024;
@@ -141,7 +141,7 @@ pub fn default_workers(config: &Config, cores: usize) -> usize {
     (2..cores.min(DEFAULT_WORKERS_MAX + 1)).take_while(is_affordable).last().unwrap_or(1)
 }
 
-/// The same settings, lowered until they reserve nothing.
+/// A copy of `config` with the thread and batch settings lowered until [`reserved_bytes`] is 0.
 #[must_use]
 pub fn without_reservation(config: &Config) -> Config {
     Config {

@@ -89,7 +89,8 @@ impl LayoutPlanner {
         self.shortfall_without(|id| Some(id) == without, replicas, &self.last_plan)
     }
 
-    /// The plan stays in `kept`, so that the next check need not compute its table again.
+    /// The most overfull member, if any, in a layout without the members that `is_lost` selects. The layout stays in
+    /// `kept`, so that the next check need not compute its table again.
     fn shortfall_without(
         &self,
         is_lost: impl Fn(MemberId) -> bool,
@@ -133,7 +134,7 @@ impl LayoutPlanner {
         shortfall
     }
 
-    /// The same for all members of this node's site.
+    /// Checks whether the other sites could take over the data of this node's site, and remembers the result for statistics.
     pub(crate) fn check_site_loss(&self) {
         let view = self.view.load();
         let (layout, replicas) = (view.current(), view.replicas_of(0).len());

@@ -67,7 +67,7 @@ pub struct Shortfall {
     pub(super) usable_bytes: u64,
     /// This node has `values=disk`, so the member probably has too.
     pub(super) has_values_on_disk: bool,
-    /// The same for a data directory.
+    /// This node has a data directory, so the member probably has one too.
     pub(super) has_disk: bool,
 }
 

@@ -138,7 +138,7 @@ impl RepairDriver {
             .map_or_else(|| self.anti_entropy.backlog(), |it| it.backlog(&self.view.load(), true))
     }
 
-    /// The same if only the assigned partitions matter, which is cheaper.
+    /// The backlog for callers that need only the assigned partitions, which is cheaper to compute in strict mode.
     pub fn syncing(&self) -> Backlog {
         self.strict
             .as_deref()

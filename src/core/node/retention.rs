@@ -35,11 +35,12 @@ use windows::Windows;
 const ABSENCES_RETAINED: u32 = 7;
 /// The other coordinators stop sending to a member within this time after their own suspicion timeout.
 const NOTICED_WITHIN: Duration = Duration::from_millis(500);
-/// A hint that a member gets on its return ends the cover of its receipts. Such a write is up to this much older than the departure.
+/// A hint that a member receives on its return is a late value, so receipts stop covering versions from the hint's on.
+/// The hinted write is at most this much older than the departure.
 const HINT_AGE_MAX: Duration = Duration::from_secs(2);
-/// A cache's refresh has a version that is up to this much older still.
+/// In a cache, the version of a refreshed record can be this much older again than [`HINT_AGE_MAX`] allows for.
 const REFRESH_AGE_MAX: Duration = Duration::from_secs(2);
-/// A note takes about 15 KB, and a tick logs at most this many.
+/// The table entries per log note (about 15 KB), and the most notes that one tick logs.
 const ENTRIES_PER_NOTE: usize = 512;
 const NOTES_PER_TICK: usize = 4;
 
@@ -72,7 +73,7 @@ pub(super) struct Retention {
 #[derive(Debug, Default)]
 struct State {
     windows: Windows,
-    /// What the engine and the log have.
+    /// The window ranges last passed to the engine. `logged` holds the windows last written to the log.
     applied: Vec<std::ops::Range<u64>>,
     logged: Windows,
 }
@@ -99,7 +100,7 @@ impl Retention {
         }
     }
 
-    /// Strict mode has no tombstones, and the simulator runs older releases by their frame version.
+    /// False in strict mode, which has no tombstones, and when the simulator imitates an older release by its frame version.
     fn is_enabled(&self) -> bool {
         !self.is_strict
             && RETAINED_TOMBSTONES_SINCE <= self.link.key().newest()
@@ -175,7 +176,7 @@ impl Retention {
         (contact - margin).as_nanos().min(cover.map_or(u64::MAX, |(until, _)| until.time()))
     }
 
-    /// A forgotten member has left too, but has not emptied its directory.
+    /// Whether a member left after handing off its data. A forgotten member has left too, but has not emptied its directory.
     fn has_left_as_planned(&self, turn: &Turn<'_>, id: MemberId) -> bool {
         let member = turn.view.index_of(id).map(|index| turn.view.member(index));
         member.is_some_and(|it| it.has_left() && it.peer.member_status().has_handed_off())

@@ -110,9 +110,9 @@ pub enum Admission {
     Admitted,
     /// No member has answered yet.
     Unheard,
-    /// It waits for `bootstrap-expect`.
+    /// This node waits for `bootstrap-expect` nodes.
     Bootstrapping,
-    /// A member has refused it, and none has admitted it.
+    /// A member has refused this node, and none has admitted it.
     Refused,
 }
 
@@ -144,11 +144,11 @@ pub struct NodeState {
     pub clock: ClockHealth,
     /// Keys that have a value here.
     pub keys: usize,
-    /// Those of them whose value is only on disk.
+    /// Keys whose value is only on disk. They also count in `keys`.
     pub cold_keys: usize,
     /// Deleted keys that await GC.
     pub tombstones: usize,
-    /// Those of the tombstones that are kept beyond GC, for absent members.
+    /// Tombstones that are kept beyond GC for absent members. They also count in `tombstones`.
     pub retained_tombstones: usize,
     /// A returning member may have to prune by contact times.
     pub lacks_receipts: bool,
@@ -308,7 +308,7 @@ impl StatusReporter {
         self.last_unready()
     }
 
-    /// The same as of the last tick.
+    /// Why this node is not ready, without first checking whether its sync has ended since the last tick.
     fn last_unready(&self) -> Option<String> {
         let (condition, impairment) = (self.states.condition(), self.watchdog.impairment());
         let is_out = condition.is_ejected() || impairment == Some(Impairment::OlderCluster);

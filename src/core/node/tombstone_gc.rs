@@ -33,17 +33,19 @@ use crate::time::{Duration, Instant};
 use acknowledgements::Acknowledgements;
 use std::sync::Arc;
 
-/// No tombstone of a delete goes sooner. A cache's refresh and a witnessed write can get a version that is seconds old.
+/// The minimum age at which a delete's tombstone is reclaimed. A cache's refresh and a witnessed write can get a
+/// version that is seconds old.
 const DELETE_KEPT_FOR: Duration = Duration::from_secs(5);
 
 /// While all members are in sync, the tombstone of an expired item stays until this long after the item was written.
 const EXPIRY_KEPT_FOR: Duration = Duration::from_secs(5);
 
-/// The same beside a release without receipts. A replica that one cut link has kept from the item gets the tombstone within three
-/// routine comparisons, and nothing would stop it from copying the replaced value back later.
+/// Replaces [`EXPIRY_KEPT_FOR`] while a member runs a release without receipts. A replica that missed the item behind
+/// one cut link gets the tombstone within three routine comparisons. Without it, nothing would stop that replica from
+/// copying the replaced value back later.
 const EXPIRY_KEPT_WITHOUT_RECEIPTS: Duration = Duration::from_secs(30);
 
-/// How long tombstones are held for a returning member: at least until it shows that it is syncing, and at most.
+/// Tombstones are held this long for a returning member to show that it is syncing, and up to [`HELD_FOR_MAX`] while it is.
 const HELD_FOR_MIN: Duration = Duration::from_secs(2);
 const HELD_FOR_MAX: Duration = Duration::from_secs(30);
 
@@ -221,7 +223,7 @@ impl TombstoneGc {
         if inject!(self.replica, gc_uses_local_time) { then } else { self.clock.time_at(then) }
     }
 
-    /// From when on the other replicas of what is held here keep tombstones.
+    /// The earliest version time from which a reachable replica of the local partitions keeps tombstones.
     fn others_keep_from(&self, turn: &Turn<'_>) -> u64 {
         if inject!(self.replica, tombstones_without_agreement)
             || inject!(self.replica, tombstone_gc_ignores_peers)
@@ -253,7 +255,7 @@ impl TombstoneGc {
             MemberState::Down(since)
                 if !member.has_left() && turn.now.since(since) < self.metadata.absence_max() =>
             {
-                // Behind a one-way cut it is heard long after it has stopped receiving.
+                // Behind a one-way cut, a member is heard long after it has stopped receiving.
                 let unreachable_since = member.peer.unreachable_since(turn.now).unwrap_or(since);
                 Some(member.peer.heard_at().min(since).min(unreachable_since))
             }

@@ -90,8 +90,8 @@ impl BulkService {
         decoded.is_some()
     }
 
-    /// Serves clients up to release `5895255`. They never retry and know neither wipeouts nor cluster time, so the node
-    /// corrects their versions. `Refused` is the only answer that makes them report a failure.
+    /// Serves the loads of early 0.1.0 clients. They never retry and know neither wipeouts nor cluster time, so the
+    /// node corrects their versions. `Refused` is the only answer that makes them report a failure.
     fn import_legacy(
         &self,
         now: Instant,

@@ -101,7 +101,8 @@ impl BulkService {
         }
     }
 
-    /// The client takes older records that only incomplete copies have for deleted. Writes made apart are not.
+    /// The version time below which the client treats a record as deleted if only incomplete copies have it. Writes
+    /// made while out of contact must not be treated that way.
     fn trusted_from(&self) -> u64 {
         let collected_until = self.horizon.highest().max(self.horizon.purged_until());
         let (sole, _) = self.replica.sole_writes();
@@ -160,7 +161,7 @@ fn list(
     Some(())
 }
 
-/// A pin can end during a read, and its slots then look damaged.
+/// Why a read of a pinned log failed. The pin may have ended during the read, which makes its slots look damaged.
 fn why_unreadable(log: &Log, pin: u64) -> Refusal {
     log.pinned(pin).err().unwrap_or(Refusal::Damaged)
 }

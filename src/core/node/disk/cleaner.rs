@@ -16,7 +16,7 @@ use crate::time::{Duration, Instant};
 use violet_client::Key;
 use violet_client::members::snapshot::Locator;
 
-/// The bytes that one step reads, about.
+/// About how many bytes one step reads.
 const STEP_BYTES: usize = 256 << 10;
 /// While entries are waiting, compaction reads this many bytes for each that is written.
 const PACE: usize = 2;
@@ -35,7 +35,7 @@ pub(super) struct Cleaner {
     segment: Option<(PinnedLog, Stage)>,
     /// While records have lost their value: the pass that requests their repair.
     lost: Option<Rescue>,
-    /// The bytes that it may read before the writer has caught up.
+    /// The bytes that compaction may read while entries are waiting to be written.
     credit_bytes: usize,
 }
 

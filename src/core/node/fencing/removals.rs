@@ -24,10 +24,10 @@ const STATUS_VALID_FOR: Duration = Duration::from_millis(500);
 /// The removed members that have not acknowledged a notice.
 pub(super) type Removals = VecMap<MemberId, RemovedBy>;
 
-/// The side that this node was on.
+/// Whether the members that stayed, including this node, were a majority or exactly half.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RemovedBy {
-    /// With this node's catch-up round then.
+    /// Holds this node's catch-up round at the time of the removal.
     Majority(u64),
     Half,
 }

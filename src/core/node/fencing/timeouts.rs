@@ -16,7 +16,8 @@ pub(super) struct Configured {
 }
 
 impl Fencing {
-    /// Accompanies the catch-up handshake, which precedes a node's first write. Reports repeat the value reliably.
+    /// Sends a non-default suspicion timeout during the catch-up handshake, which precedes a node's first write.
+    /// Reports repeat the value reliably.
     pub(in crate::node) fn announce_timeout(&self, turn: &mut Turn<'_>, to: u16) {
         if self.view.base_timeout() != SUSPECT_AFTER_ASSUMED
             && self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE)

@@ -13,7 +13,7 @@ use crate::time::{Duration, Instant};
 /// After a pause, the members have this long to report a newer schedule. A node gets about one report per tick.
 const REPORTS_WITHIN: Duration = Duration::from_secs(1);
 
-/// What the node's tick remembers.
+/// The state that [`FloorExchange::review_delayed_flush`] keeps between ticks.
 #[derive(Debug, Default)]
 pub(in crate::node) struct FlushTimer {
     logged: FlushSchedule,
@@ -46,7 +46,7 @@ impl FloorExchange {
         }
     }
 
-    /// Handles the round of a front end that has taken the command.
+    /// Adopts, logs and acknowledges the schedule from the front end that received a delayed `flush_all`.
     pub(in crate::node) fn on_flush_schedule(
         &self,
         turn: &mut Turn<'_>,

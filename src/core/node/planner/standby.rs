@@ -11,7 +11,7 @@ use crate::peer::PartitionSet;
 use crate::peer::notice::Report;
 use crate::replica::state::Leave;
 
-/// The share must fit with one part in this many to spare before a node ends its standby, so that it does not flap.
+/// A standby ends only when the node's share fits with this fraction (1/n) of it to spare, so that it does not flap.
 const REJOIN_MARGIN_SHARE: u64 = 8;
 /// A log grows by whole slots, so a full one can exceed its estimated capacity by about this many.
 const ESTIMATE_ERROR_SLOTS: u64 = 2;
@@ -43,7 +43,7 @@ impl LayoutPlanner {
         if lacks_copies { view.partitions().into() } else { 0 }
     }
 
-    /// Makes the node keep or leave its place whatever its disk space.
+    /// Ends the check for good: disk space no longer decides whether this node holds partitions.
     pub(in crate::node) fn end_join_check(&self) {
         *self.join_check.lock() = JoinCheck::Ended;
         self.replica.note_standby(false);
@@ -117,7 +117,7 @@ impl LayoutPlanner {
     /// The live bytes of these partitions, as far as this node's memory admits them.
     fn share_bytes(&self, view: &ClusterView, partitions: &PartitionSet) -> u64 {
         if 0 < self.backups.copies() {
-            // Its disk takes an equal part of all masters' logs.
+            // This node's disk takes an equal part of all masters' logs.
             let total: u64 =
                 self.member_reports.reports(view).iter().flatten().map(|report| report.live_bytes).sum();
             return total / u64::from(view.partitions()) * partitions.iter().count() as u64;

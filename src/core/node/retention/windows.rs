@@ -6,7 +6,7 @@ use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Above this number, the window that opened first closes.
+/// The most open windows. Opening another closes the one that opened first.
 const WINDOWS_MAX: usize = 256;
 /// A window closes once its member has been in sync for this long. It has then noticed its absence, and has new receipts.
 const IN_SYNC_FOR: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ impl Windows {
         self.0.push(Window { member: member.0, times, has_returned: false, in_sync_since: None });
     }
 
-    /// Closes the windows that are selected by their member and end.
+    /// Closes each window for whose member and end time `is_selected` returns true.
     pub(super) fn close_where(&mut self, is_selected: impl Fn(MemberId, Instant) -> bool) {
         self.0.retain(|window| !is_selected(MemberId(window.member), Instant::from_nanos(window.times.end)));
     }
@@ -87,7 +87,7 @@ impl Windows {
         times
     }
 
-    /// Whether both have the same stored fields.
+    /// Whether these windows equal `logged` in all persisted fields.
     pub(super) fn is_logged_as(&self, logged: &Self) -> bool {
         let stored = |window: &Window| (window.member, window.times.clone(), window.has_returned);
         self.0.iter().map(stored).eq(logged.0.iter().map(stored))

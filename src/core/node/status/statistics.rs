@@ -21,7 +21,7 @@ const JUST_LEFT_SECONDS: u64 = 30;
 const TCP_UNREACHABLE_MAX: usize = 4;
 /// The RTT from which TCP slow start costs enough to change a setting of the whole host.
 const SLOW_START_RTT_MIN: Duration = Duration::from_millis(10);
-/// Links that it lists, the saturated and the slowest first.
+/// The most links that the report lists, the saturated and the slowest first.
 const LINKS_MAX: usize = 8;
 /// What the report leaves out, in this order, if the rest would not fit. That takes counters of more than 15 digits.
 const DISPENSABLE: [&str; 3] = ["latencies_log2_ns", "latency_log2_ns", "counters"];

@@ -114,7 +114,7 @@ impl TombstoneGc {
             && has_tombstones()
     }
 
-    /// Each round is the second one for its predecessor.
+    /// Completes a round. It serves as the second round for its predecessor, and as the first for its successor.
     fn conclude(&self, now: Instant, state: &mut Acknowledgements, round: Round) {
         let synced_until = round.began - Duration::from_millis(round.delivery.unsynced_ms);
         if state.first.as_ref().is_some_and(|(_, ended_at)| synced_until < *ended_at)

@@ -20,7 +20,7 @@ const HINTS_LISTED_MAX: usize = 1_024;
 /// How far the log's fsyncs are behind.
 #[derive(Debug, Default)]
 pub(super) struct FsyncAge {
-    /// The end of the log at some time.
+    /// A sampled end offset of the log, and when it was sampled.
     checkpoint: (u64, Instant),
     synced_until: Instant,
 }
@@ -105,7 +105,7 @@ impl TombstoneGc {
                     .filter(|(_, version)| version.time <= until)
                     .map(|(key, _)| view.partition_of(key.as_bytes())),
             );
-            // After a short network partition it does not sync, and its hints may have been lost.
+            // After a short network partition the member does not sync, and its hints may have been lost.
             if member.peer.unreachable_since(turn.now).is_some() {
                 partitions.extend(self.anti_entropy.unconfirmed_by(member.id, member.peer.unreachable_at()));
             }

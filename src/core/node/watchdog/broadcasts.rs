@@ -12,7 +12,7 @@ const TIME_PER_QUERY: Duration = Duration::from_millis(4);
 #[derive(Debug, Default)]
 pub(super) struct Broadcasts {
     last_at: Option<Instant>,
-    /// The other members that have had a reason to broadcast since then.
+    /// The other members that have had a reason to broadcast since `last_at`.
     suspicious: VecSet<MemberId>,
 }
 

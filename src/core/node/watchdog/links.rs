@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// The whole bulk request of a probe. Its response is empty.
 pub(in crate::node) const PROBE: &[u8] = &[60];
-/// Sets the tickets apart: others count from 0, or have the highest bit.
+/// Keeps the probes' tickets distinct: others count from 0, are `1 << 60`, or have the highest bit.
 const FIRST_TICKET: u64 = 3 << 60;
 /// The shortest interval between two probes of a link.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
@@ -24,15 +24,15 @@ const REPORTED_AFTER: Duration = Duration::from_millis(600);
 const BLOCKED_AFTER: Duration = Duration::from_millis(2_500);
 /// The interval between probes of a link that no traffic needs: the timeout of a connection attempt.
 const IDLE_PROBE_EVERY: Duration = Duration::from_secs(2);
-/// The silence after which operators are told.
+/// A link that answers no probe for this long, beyond some RTTs, is reported to operators as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
 struct Link {
     generation: Generation,
-    /// Some traffic needs it.
+    /// Traffic needs this link, so its silence can take a member out of service.
     is_wanted: bool,
-    /// The time for which it has not answered any probe, including those of the [survey](super::survey).
+    /// How long the member has answered no probe, including those of the [survey](super::survey).
     unproven_for: Option<Duration>,
     /// The first request since the last response.
     asked_at: Option<Instant>,
@@ -40,7 +40,7 @@ struct Link {
     tickets: BTreeSet<u64>,
     /// The time since the first probe after the last answer.
     silent_for: Option<Duration>,
-    /// What connecting and asking may take.
+    /// The time allowed for connecting and sending a request: four RTTs.
     allowance: Duration,
 }
 
@@ -59,12 +59,12 @@ pub(super) struct Silence {
 }
 
 impl Links {
-    /// Has a link probed until the member answers.
+    /// Probes the link to a member until it answers.
     pub(super) fn request(&mut self, member: &Member) {
         self.to(member).is_wanted = true;
     }
 
-    /// The same for an idle link, whose silence removes no member from service.
+    /// Probes an idle link until the member answers. Its silence removes no member from service.
     pub(super) fn survey(&mut self, member: &Member) {
         self.to(member).unproven_for.get_or_insert_default();
     }
@@ -82,7 +82,7 @@ impl Links {
             .map(|(id, _)| *id)
     }
 
-    /// Some bulk request goes to a member.
+    /// Records that a bulk request was sent to a member.
     pub(super) fn on_ask(&mut self, now: Instant, member: &Member) {
         self.to(member).asked_at.get_or_insert(now);
     }
@@ -137,7 +137,7 @@ impl Links {
         (FIRST_TICKET..=FIRST_TICKET + self.probes).contains(&ticket)
     }
 
-    /// A member has answered some request. A probe may wait behind many of those on a slow link.
+    /// Records a member's answer to any request as progress, because on a slow link a probe may wait behind many requests.
     pub(super) fn on_delivery(&mut self, member: MemberId) {
         if let Some(link) = self.links.get_mut(&member) {
             (link.asked_at, link.silent_for) = (None, link.silent_for.and(Some(Duration::ZERO)));

@@ -16,7 +16,7 @@ pub(super) const SLOW_FROM: Duration = Duration::from_millis(400);
 pub(super) struct Sample {
     pub(super) written: u64,
     pub(super) synced: u64,
-    /// How long the thread may rightly leave both unchanged; `None` if it has no work.
+    /// How long the thread may leave both counters unchanged without being stalled; `None` if it has no work.
     pub(super) due_after: Option<Duration>,
 }
 
