@@ -390,6 +390,16 @@ pub struct Bugs {
     pub tombstones_are_not_persisted: bool,
     /// Tombstone GC keeps waiting for a forgotten member.
     pub forgotten_members_hold_gc: bool,
+    /// A restart drops the members that have left or were removed from the layout.
+    pub former_members_are_not_recalled: bool,
+    /// A restarted node waits for a dead member whose data was re-replicated, if any layout names it.
+    pub replaced_members_are_awaited: bool,
+    /// Heartbeats restart `await-members-s` only if the node knows their sender and its cluster.
+    pub unknown_loaders_are_not_awaited: bool,
+    /// `forget` refuses an absent member whose address was not stored.
+    pub unlisted_absences_stay: bool,
+    /// A pause extends the suspicion timeout by its whole length.
+    pub pauses_count_as_queueing: bool,
     /// The cluster ID for an empty node is addressed to the member that had its address before.
     pub offers_go_to_predecessors: bool,
     /// The sequence numbers for a forgotten member begin again if it returns.

@@ -57,6 +57,8 @@ pub struct Peer {
     gone: AtomicBool,
     /// See [`Peer::set_retained`].
     retained: AtomicBool,
+    /// See [`Peer::set_replaced`].
+    replaced: AtomicBool,
     /// See [`Peer::set_guess`].
     guess: AtomicBool,
     /// 0 until its current process has reported it.
@@ -250,6 +252,17 @@ impl Peer {
     #[must_use]
     pub fn is_retained(&self) -> bool {
         self.retained.load(Ordering::Relaxed)
+    }
+
+    /// Records whether its data was re-replicated before this process started, and it is not known to have run since.
+    pub fn set_replaced(&self, is_replaced: bool) {
+        self.replaced.store(is_replaced, Ordering::Relaxed);
+    }
+
+    /// See [`Peer::set_replaced`].
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.replaced.load(Ordering::Relaxed)
     }
 
     /// Records whether only the seed list says that it is a member.

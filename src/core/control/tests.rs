@@ -2,7 +2,7 @@
 
 use super::claim::{ASK_EVERY, ASKS_PER_ROUND_MAX, Claim, Refusal};
 use super::duplicates::CHALLENGES_MAX;
-use super::identity::FORGOTTEN_MAX;
+use super::member_list::{FORGOTTEN_MAX, FORMER_MAX};
 use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
 use crate::cluster::membership::{LEFT_LISTED_FOR, LEFT_LISTED_MAX, Standing};
@@ -92,6 +92,7 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
             separate_cluster: String::new(),
             members: Vec::new(),
             forgotten: Vec::new(),
+            former: Vec::new(),
         });
         let mut claim = Claim::new(&config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
         assert_eq!(claim.tick(BEGIN, &mut sends), None);
@@ -140,6 +141,20 @@ fn only_the_newest_tombstones_are_persisted() {
         assert_eq!(
             (forgotten.len(), forgotten.iter().map(|name| name.generation).min()),
             (FORGOTTEN_MAX, Some(2))
+        );
+    });
+}
+
+#[test]
+fn only_the_newest_former_members_are_persisted() {
+    with_controller(|control, now, _| {
+        let dead = (0..=FORMER_MAX).map(|number| (Name::at(address(10 + number), 1 + number as u64), now));
+        control.layouts.found();
+        control.membership.recall_dead(now, dead.collect());
+        let former = control.identity_to_store().former;
+        assert_eq!(
+            (former.len(), former.iter().map(|(name, _)| name.generation).min()),
+            (FORMER_MAX, Some(2))
         );
     });
 }

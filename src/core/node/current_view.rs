@@ -63,8 +63,14 @@ impl CurrentView {
         self.local_delay.note(now, waited);
     }
 
+    /// Injects the bug `pauses_count_as_queueing`.
+    pub(crate) fn count_pauses_as_queueing(&self) {
+        self.local_delay.is_unlimited.store(true, Ordering::Relaxed);
+    }
+
     /// How long another member may be silent before it is bypassed.
-    pub(crate) fn suspect_after(&self, now: Instant) -> Duration {
+    #[must_use]
+    pub fn suspect_after(&self, now: Instant) -> Duration {
         self.base_timeout + self.local_delay.recent(now)
     }
 

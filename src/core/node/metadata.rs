@@ -18,10 +18,11 @@ use crate::replica::reconcile::Reconciler;
 use crate::replica::state::ReplicaStates;
 use crate::requests::Shared;
 use crate::requests::strict::Strict;
-use crate::sorted::VecSet;
+use crate::sorted::VecMap;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use persisted_state::PersistedState;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::wire::cluster::ClusterTag;
@@ -62,7 +63,7 @@ pub struct Metadata {
     /// See [`Self::needs_own_ids`].
     needs_own_ids: AtomicBool,
     /// Members that the controller is to forget. A leaf lock.
-    to_forget: Mutex<VecSet<MemberId>>,
+    to_forget: Mutex<VecMap<MemberId, SocketAddr>>,
     /// See [`Self::replicas_change`].
     replicas: AtomicU64,
     /// Layouts of other members that the controller has not seen yet. A leaf lock.

@@ -131,7 +131,9 @@ impl Membership {
     pub fn id_at(&self, address: SocketAddr) -> Option<MemberId> {
         let there = self.known.values().filter(|known| known.name.address == address);
         there
-            .max_by_key(|known| (known.state == MemberState::Alive, known.name.generation))
+            .max_by_key(|known| {
+                (known.state == MemberState::Alive, !known.standing.is_gone(), known.name.generation)
+            })
             .map(|it| it.name.id)
     }
 
@@ -199,6 +201,25 @@ impl Membership {
         self.known.insert(name.id, Known { name, state, standing: Standing::Recalled });
         self.has_own_ids |= name.has_own_id();
         self.changes += 1;
+    }
+
+    /// Gossips the Down records of the previous process again, each with the time since which its member is down. It skips
+    /// the members that gossip has alive or in a later generation.
+    pub fn recall_dead(&mut self, now: Instant, mut dead: Vec<(Name, Instant)>) {
+        // A node that forgets a member without knowing its generation makes a tombstone that any record would supersede.
+        let is_forgotten = |it: &Known| it.standing == Standing::Forgotten && it.name.generation == 1;
+        dead.retain(|(name, _)| !self.is_active(name) && !self.known.get(&name.id).is_some_and(is_forgotten));
+        if dead.is_empty() {
+            return;
+        }
+        self.believe(now, dead.iter().map(|(name, _)| Member::new(*name, 0, State::Down)), &mut Vec::new());
+        self.refresh(now);
+        for (name, since) in dead {
+            if let Some(known) = self.known.get_mut(&name.id).filter(|known| known.name == name) {
+                known.state = MemberState::Down(since);
+                self.changes += 1;
+            }
+        }
     }
 
     /// Gossips a tombstone for a member that is down. `standing` is [`Standing::Left`] or [`Standing::Forgotten`].

@@ -31,6 +31,21 @@ pub struct StoredIdentity {
     pub members: Vec<Name>,
     /// The tombstones of forgotten members.
     pub forgotten: Vec<Name>,
+    /// The rest of the member list. It is encoded at the end of the entry, where older releases ignore it.
+    #[serde(skip)]
+    pub former: Vec<(Name, Departure)>,
+}
+
+/// The standing of a listed member that is neither alive nor placed. Its last contact is in
+/// [`PersistedState::departed`](super::persisted_state::PersistedState::departed). Variants can only be appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Departure {
+    /// It was removed from the layout, and its data is being re-replicated.
+    Removed,
+    /// That is complete, so no start waits for it. Tombstones still do.
+    Replaced,
+    /// It has completed a planned leave. The name is that of its tombstone.
+    Left,
 }
 
 impl Metadata {
@@ -59,7 +74,7 @@ impl Metadata {
         let (dead, alive): (Vec<_>, Vec<_>) = meant
             .partition(|(index, _)| is_dead(*index) || inject!(self.replica, live_members_are_forgotten));
         if !dead.is_empty() {
-            self.to_forget.lock().extend(dead.iter().map(|(_, member)| member.id));
+            self.to_forget.lock().extend(dead.iter().map(|(_, member)| (member.id, member.address)));
             let names: Vec<_> =
                 dead.iter().map(|(_, member)| format!("{} at {}", member.id, member.address)).collect();
             return (DONE, format!("forgot member {}", names.join(" and ")));
@@ -67,15 +82,28 @@ impl Metadata {
         if !alive.is_empty() {
             return (NOT_YET, format!("{text} is not down; use leave to remove a running member"));
         }
-        if self.persisted.lock().forgotten().any(|name| is_meant(name.id, name.address)) {
+        if let Some((id, address)) = self.unlisted_absence(id, address) {
+            self.to_forget.lock().insert(id, address);
+            (DONE, format!("forgot member {id}"))
+        } else if self.persisted.lock().forgotten().any(|name| is_meant(name.id, name.address)) {
             (DONE, format!("{text} was already forgotten"))
         } else {
             (UNKNOWN, format!("{text} is not a known member; stats lists those that are down"))
         }
     }
 
+    /// Finds an absent member of which only the ID is known, as in the log of an older release, and an address for its tombstone.
+    fn unlisted_absence(&self, id: MemberId, address: Option<SocketAddr>) -> Option<(MemberId, SocketAddr)> {
+        let id = address.map_or(id, MemberId::of);
+        // The oldest releases cannot decode a name whose ID does not derive from its address.
+        let address = address.or(self.needs_own_ids().then_some(SocketAddr::from(([0; 4], 0))))?;
+        let is_unlisted =
+            self.view.load().index_of(id).is_none() && !inject!(self.replica, unlisted_absences_stay);
+        (is_unlisted && self.persisted.lock().departed.contains_key(&id)).then_some((id, address))
+    }
+
     /// The members to forget since the last call.
-    pub(crate) fn take_to_forget(&self) -> impl Iterator<Item = MemberId> + use<> {
+    pub(crate) fn take_to_forget(&self) -> impl Iterator<Item = (MemberId, SocketAddr)> + use<> {
         std::mem::take(&mut *self.to_forget.lock()).into_iter()
     }
 }

@@ -4,9 +4,9 @@
 //!
 //! The entry has grown by appending, so that older releases can ignore what they do not know: first an extension with
 //! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush, the
-//! unreplicated writes and the gaps.
+//! unreplicated writes, the gaps and the former members.
 
-use super::identity::StoredIdentity;
+use super::identity::{Departure, StoredIdentity};
 use super::{Metadata, ReceivedLayouts, is_back};
 use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
@@ -26,6 +26,8 @@ use serde::{Deserialize, Serialize};
 
 /// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
 const DEPARTED_MAX: usize = 4_096;
+/// The frame version of the first release that stores [`StoredIdentity::former`].
+pub(crate) const FORMER_MEMBERS_SINCE: u8 = 10;
 
 /// The persisted state; the default for a new log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,7 +62,7 @@ pub struct PersistedState {
     pub(in crate::node) unreplicated: Option<Unreplicated>,
     /// When the first process after [`Self::synced_until`] started.
     pub(super) resumed_at: u64,
-    /// Encoded last. `None` if release `f78e63c` or an earlier one wrote the entry.
+    /// Encoded after that. `None` if release `f78e63c` or an earlier one wrote the entry.
     pub(super) gaps: Option<Gaps>,
     /// What `departed` had for the members that are back. It is not stored.
     pub(in crate::node) returned: VecMap<MemberId, Instant>,
@@ -136,11 +138,14 @@ impl PersistedState {
         } = *entry
         {
             let (extension, rest) = postcard::take_from_bytes(extension).unwrap_or_default();
-            let (identity, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+            let (identity, rest): (Option<StoredIdentity>, _) =
+                postcard::take_from_bytes(rest).unwrap_or_default();
             let (floors, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let (flush_schedule, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
             let (unreplicated, rest) = postcard::take_from_bytes(rest).ok().unzip();
             let (resumed_at, rest) = postcard::take_from_bytes(rest.unwrap_or_default()).unwrap_or_default();
+            let (gaps, rest) = postcard::take_from_bytes(rest).ok().unzip();
+            let former = postcard::from_bytes(rest.unwrap_or_default()).unwrap_or_default();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -159,12 +164,12 @@ impl PersistedState {
                 swept,
                 incomplete: PartitionSet::from_bytes(incomplete),
                 extension,
-                identity,
+                identity: identity.map(|identity| StoredIdentity { former, ..identity }),
                 floors,
                 flush_schedule,
                 unreplicated,
                 resumed_at,
-                gaps: postcard::from_bytes(rest).ok(),
+                gaps,
                 returned: VecMap::new(),
             };
         } else if let Entry::Unreplicated { skipping, sole } = *entry {
@@ -187,6 +192,11 @@ impl PersistedState {
         let derived =
             || self.addresses.lines().filter_map(|line| Some(Name::at(line.parse().ok()?, 0))).collect();
         self.identity.as_ref().map_or_else(derived, |stored| stored.members.clone())
+    }
+
+    /// The members that had left, or were down and not placed.
+    pub(crate) fn former(&self) -> &[(Name, Departure)] {
+        self.identity.as_ref().map_or(&[], |stored| &stored.former)
     }
 
     /// The tombstones of the members that an operator has forgotten.
@@ -240,6 +250,9 @@ impl Metadata {
                 extension = extension
                     .and_then(|it| postcard::to_extend(&persisted.gaps.clone().unwrap_or_default(), it));
             }
+            if FORMER_MEMBERS_SINCE <= self.link.key().newest() {
+                extension = extension.and_then(|it| postcard::to_extend(persisted.former(), it));
+            }
             self.replica.note(&Entry::Cluster {
                 name: persisted.cluster,
                 me: persisted.me.0,
@@ -274,7 +287,10 @@ impl Metadata {
         self.shared.cluster_tags.set(cluster, extension.former_cluster);
         (extension.replicas_change, extension.founding_count) = (self.replicas_change(), founding_count);
         if is_current {
-            (extension.synced_until, extension.purged_until) = (None, self.horizon.purged_until());
+            extension.synced_until = None;
+        }
+        if is_current || !inject!(self.replica, deferred_members_freeze_gc_history) {
+            extension.purged_until = self.horizon.purged_until();
         }
         extension.complete = group_by_origin(origins);
         extension.partitions = view.partitions();

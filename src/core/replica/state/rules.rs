@@ -308,15 +308,16 @@ impl Rules {
 
     /// Whether a member is unreachable and may return with data on its disk.
     pub(super) fn is_awaited(&self, turn: &Turn<'_>, member: u16) -> bool {
-        // A member that this process has never heard may have failed just before it started.
-        let earliest = if inject!(self.replica, unseen_members_are_not_awaited) {
+        let peer = &turn.view.member(member).peer;
+        // A member that this process has never heard may have failed just before it started, unless the log says otherwise.
+        let earliest = if peer.is_replaced() || inject!(self.replica, unseen_members_are_not_awaited) {
             Instant::ZERO
         } else {
             self.states.started_at()
         };
         !turn.is_usable(member)
-            && !turn.view.member(member).peer.is_gone()
-            && turn.now.since(turn.view.member(member).peer.progressed_at().max(earliest)) < self.await_for
+            && !peer.is_gone()
+            && turn.now.since(peer.progressed_at().max(earliest)) < self.await_for
     }
 }
 
