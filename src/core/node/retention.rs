@@ -25,6 +25,7 @@ use crate::replica::reconcile::DEPARTURE_MARGIN;
 use crate::replica::state::ReplicaStates;
 use crate::sorted::VecMap;
 use crate::storage::retained::Page;
+use crate::storage::tally::Checkpoint;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
@@ -119,10 +120,15 @@ impl Retention {
             if !state.windows.is_absent(member) {
                 let may_be_fallback =
                     1 < absent.len() || !state.windows.is_empty() || !turn.view.is_settled();
+                let cover = self.anti_entropy.receipts_cover(member);
+                if let Some((until, true)) = cover.filter(|_| turn.view.is_settled()) {
+                    // Otherwise the window of a flapping member would keep growing.
+                    state.windows.close_where(|id, end| id == member && end.as_nanos() <= until.time());
+                }
                 let end = time.max(contact + turn.suspect_after) + NOTICED_WITHIN;
                 state
                     .windows
-                    .open(member, self.uncovered_from(member, contact, may_be_fallback)..end.as_nanos());
+                    .open(member, self.uncovered_from(cover, contact, may_be_fallback)..end.as_nanos());
             }
         }
         if !state.windows.is_empty() {
@@ -168,8 +174,12 @@ impl Retention {
 
     /// The version time from which a member may have values that no receipt covers. Tallies say nothing about the values that it
     /// has as a fallback replica.
-    fn uncovered_from(&self, member: MemberId, contact: Instant, may_be_fallback: bool) -> u64 {
-        let cover = self.anti_entropy.receipts_cover(member);
+    fn uncovered_from(
+        &self,
+        cover: Option<(Checkpoint, bool)>,
+        contact: Instant,
+        may_be_fallback: bool,
+    ) -> u64 {
         let is_tallied = cover.is_some_and(|(_, is_whole)| is_whole) && !may_be_fallback;
         let margin = if is_tallied { HINT_AGE_MAX } else { DEPARTURE_MARGIN }
             + REFRESH_AGE_MAX * self.replica.eviction.is_on().into();

@@ -110,8 +110,8 @@ impl RetainedTombstones {
         if !std::mem::replace(&mut table.windows, windows.to_vec()).iter().all(stays) {
             table.entries.retain(|_, entry| entry.is_in(windows));
             table.tombstones = table.entries.values().filter(|entry| entry.time != 0).count();
-            table.unlogged =
-                table.entries.iter().filter(|(_, it)| it.is_unlogged).map(|(hash, _)| *hash).collect();
+            table.unlogged.retain(|hash| table.entries.contains_key(hash));
+            table.unlogged.shrink_to_fit();
         }
     }
 
@@ -129,7 +129,8 @@ impl RetainedTombstones {
         let own_mark =
             table.windows.iter().any(|window| window.contains(&time)).then(|| Marked::new(partition, time));
         if let Some(mark) = own_mark.or_else(|| table.entries.get(&hash).copied()) {
-            let collected_at = table.now;
+            // A replay collects before the first tick.
+            let collected_at = table.now.max(Checkpoint::before(time));
             table.merge(hash, Marked { time, collected_at, ..mark });
         }
     }
@@ -182,11 +183,14 @@ impl RetainedTombstones {
         unlogged.drain(unlogged.len().saturating_sub(count)..).filter_map(take).collect()
     }
 
-    /// Has all entries logged again.
+    /// Has all entries logged again, after those that are waiting already.
     pub fn mark_all_unlogged(&self) {
         let table = &mut *self.0.lock();
-        table.entries.values_mut().for_each(|entry| entry.is_unlogged = true);
-        table.unlogged = table.entries.keys().copied().collect();
+        let logged = table
+            .entries
+            .iter_mut()
+            .filter_map(|(hash, entry)| (!std::mem::replace(&mut entry.is_unlogged, true)).then_some(*hash));
+        table.unlogged.splice(..0, logged);
     }
 }
 

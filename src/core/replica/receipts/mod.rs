@@ -111,7 +111,7 @@ impl Book {
     fn note_old_values(&mut self, partition: u16) {
         self.needed = self.needed.max(self.sealed.plus(1));
         // The sealed checkpoint is less than two behind cluster time.
-        self.reloaded_until[usize::from(partition)] = self.sealed.plus(2);
+        self.reloaded_until[usize::from(partition)] = self.sealed.plus(1);
     }
 
     /// Changes a lineage, and returns whether it differs now.

@@ -154,7 +154,7 @@ impl Replica {
         let is_salvaged = is_salvaged || replayed.is_copy;
         let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
         let Some(mut book) = self.sealed_book(end) else { return };
-        book.reloaded_until.fill(Checkpoint::before(latest));
+        book.reloaded_until.fill(Checkpoint::before(latest).max(replayed.sealed));
         if replayed.partitions != Some(book.partitions().end) {
             replayed = ReplayedReceipts { untracked_until: end, ..ReplayedReceipts::default() };
         }
@@ -166,6 +166,9 @@ impl Replica {
             CopyId(xxh3_64([writer.0, latest, entries as u64].map(u64::to_le_bytes).as_flattened()));
         let (run, mut own) = (book.run, Table::default());
         for (&partition, stored) in replayed.lineages.range(book.partitions()) {
+            // Old versions do not advance the log's time.
+            let reloaded_until = &mut book.reloaded_until[usize::from(partition)];
+            *reloaded_until = stored.last_late_arrival().plus(1).max(*reloaded_until);
             // A fallback replica has no receipts of its own.
             let is_fallback = replayed.table.of(partition).next().is_none();
             own.insert(partition, stored.copy(), replayed.sealed, is_fallback);

@@ -119,7 +119,10 @@ impl Prune {
 
     /// The failed vouchers that left a partition unlisted which no other voucher has covered. Call it after the run.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = MemberId> {
-        self.failed.iter().filter(|voucher| !self.is_redundant(voucher)).map(|voucher| voucher.member)
+        self.failed
+            .iter()
+            .filter(|voucher| !self.is_redundant(voucher) || !voucher.uncovered.is_empty())
+            .map(|voucher| voucher.member)
     }
 
     /// Logs the result for a running node.
@@ -156,6 +159,7 @@ impl Prune {
                 continue;
             };
             if self.in_flight.is_none()
+                && (voucher.uncovered.is_empty() || local.replica.admits_discards())
                 && (!self.is_retrying || local.link.may_ask(turn, index, Topic::Transfer))
             {
                 let request = if voucher.uncovered.is_empty() {
