@@ -22,6 +22,8 @@ MODES = {
 MODES |= {f"{name}-items": [*flags, "--items"] for name, flags in MODES.items()}
 # A run that has panicked reports the hash 0.
 TRACE = re.compile(r", (trace (?!0{16})[0-9a-f]{16})$", re.MULTILINE)
+# The result of a run that holds threads, which a release build refuses.
+NEEDS_TEST_BUILD = "needs a test build"
 
 
 class NoResultError(Exception):
@@ -62,6 +64,8 @@ class Simulator:
             done = subprocess.run(command, capture_output=True, text=True, timeout=self.timeout)
         except subprocess.TimeoutExpired:
             raise NoResultError(f"{shlex.join(command)} still ran after {self.timeout} s") from None
+        if done.returncode == 2 and NEEDS_TEST_BUILD in done.stderr:
+            return NEEDS_TEST_BUILD
         if is_scenario(flags):
             if done.returncode == 0 and done.stdout:
                 return done.stdout
@@ -75,11 +79,13 @@ def is_scenario(flags: list[str]) -> bool:
 
 
 def compare(old: Simulator, new: Simulator, flags: list[str]) -> str | None:
-    """Describes how a run differs, if it does."""
+    """Describes how a run differs, if it does, or returns `NEEDS_TEST_BUILD`."""
     try:
         before, after = old.result(flags), new.result(flags)
     except NoResultError as error:
         return f"NO RESULT: {error}"
+    if NEEDS_TEST_BUILD in (before, after):
+        return NEEDS_TEST_BUILD
     if before == after:
         return None
     summary = flags[1] if is_scenario(flags) else f"{before} became {after}"
@@ -134,13 +140,19 @@ def main() -> int:
         pool = ThreadPoolExecutor(options.jobs)
     except (OSError, ValueError, NoResultError) as error:
         parser.error(str(error))
-    failures = 0
+    failures = skipped = 0
     with pool:
         for failure in filter(None, pool.map(lambda flags: compare(old, new, flags), runs)):
-            print(failure, flush=True)
-            failures += 1
-    print(f"{len(runs) - failures} of {len(runs)} runs are identical")
-    return 1 if failures else 0
+            if failure == NEEDS_TEST_BUILD:
+                skipped += 1
+            else:
+                print(failure, flush=True)
+                failures += 1
+    if skipped:
+        print(f"skipped: {skipped} runs hold threads, which needs two test builds")
+    compared = len(runs) - skipped
+    print(f"{compared - failures} of {compared} runs are identical")
+    return 1 if failures or not compared else 0
 
 
 if __name__ == "__main__":
