@@ -24,7 +24,7 @@ use crate::replica::receipts::annex_of;
 use crate::replica::reconcile::DEPARTURE_MARGIN;
 use crate::replica::state::ReplicaStates;
 use crate::sorted::VecMap;
-use crate::storage::retained::Page;
+use crate::storage::retained::{Page, Scope};
 use crate::storage::tally::Checkpoint;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
@@ -75,7 +75,7 @@ pub(super) struct Retention {
 struct State {
     windows: Windows,
     /// The window ranges last passed to the engine. `logged` holds the windows last written to the log.
-    applied: Vec<std::ops::Range<u64>>,
+    applied: Scope,
     logged: Windows,
 }
 
@@ -193,10 +193,14 @@ impl Retention {
     }
 
     fn apply(&self, state: &mut State) {
-        let times = state.windows.times();
-        if times != state.applied {
-            self.replica.retain_tombstones_for(&times);
-            state.applied = times;
+        // By `forget`, the operator says that a member is not running.
+        let may_be_running =
+            |id| self.metadata.read(|persisted| persisted.forgotten().all(|name| name.id != id));
+        let scope =
+            Scope { windows: state.windows.times(), apart_since: state.windows.first_start(may_be_running) };
+        if scope != state.applied {
+            self.replica.retain_tombstones_for(&scope);
+            state.applied = scope;
         }
     }
 

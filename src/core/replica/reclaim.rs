@@ -7,6 +7,7 @@ use super::Replica;
 use crate::ids::Version;
 use crate::storage::Tombstone;
 use crate::storage::ram::Tiered;
+use crate::storage::retained::Scope;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use violet_client::Key;
@@ -167,12 +168,6 @@ impl Replica {
         self.engine.set_departures(departures);
     }
 
-    /// [Retains](crate::storage::retained) the tombstones of the keys that have a version in one of these windows.
-    pub(crate) fn retain_tombstones_for(&self, windows: &[Range<u64>]) {
-        self.retained.set_windows(windows, self.memory_bytes());
-        self.engine.retain_tombstones_in(&self.retained);
-    }
-
     /// See [`Horizons::goes_by_age`].
     pub(super) fn collects_by_age(&self) -> bool {
         self.gc.goes_by_age.load(Relaxed)
@@ -239,6 +234,12 @@ impl Replica {
     #[must_use]
     pub fn has_many_tombstones(&self) -> bool {
         self.gc.has_many_tombstones.load(Relaxed)
+    }
+
+    /// Sets which collected tombstones are [retained](crate::storage::retained).
+    pub(crate) fn retain_tombstones_for(&self, scope: &Scope) {
+        self.retained.set_scope(scope, self.memory_bytes());
+        self.engine.retain_tombstones_in(&self.retained);
     }
 }
 

@@ -4,6 +4,9 @@
 //! version from a window, and *retains* the key's tombstone here when it collects it. See "Retained tombstones" in
 //! docs/internals/repair.md.
 //!
+//! Behind a network partition, a member also accepts writes that no other node knows of. While there is room, the table therefore
+//! retains the later tombstones of unmarked keys too.
+//!
 //! Invariant: the table is no part of any digest or of the engine's quota. Replicas therefore need not agree on it, and it refuses no
 //! write. A missing entry can let a deleted key return, but loses no data.
 
@@ -19,6 +22,35 @@ use xxhash_rust::xxh3::xxh3_64;
 const CAPACITY_PER_ENTRY: usize = 2_048;
 /// Bounds what each compaction must log again, to about 4 MB.
 const ENTRIES_MAX: usize = 1 << 17;
+/// Unmarked keys get an entry only while less than this fraction (1/n) of the table is used.
+const UNMARKED_SHARE: usize = 4;
+
+/// The version times for which tombstones are retained.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Scope {
+    /// The windows of all absent members.
+    pub windows: Vec<Range<u64>>,
+    /// The start of the first window whose member may still be running.
+    pub apart_since: Option<u64>,
+}
+
+impl Scope {
+    fn is_apart_at(&self, time: u64) -> bool {
+        self.apart_since.is_some_and(|since| since <= time)
+    }
+
+    fn has_mark(&self, entry: &Entry) -> bool {
+        self.windows
+            .iter()
+            .any(|window| entry.first.time() < window.end && window.start < entry.last.plus(1).time())
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        let stays =
+            |old: &Range<u64>| self.windows.iter().any(|new| new.start <= old.start && old.end <= new.end);
+        other.windows.iter().all(stays) && other.apart_since.is_none_or(|since| self.is_apart_at(since))
+    }
+}
 
 /// What remains of a collected tombstone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,11 +61,11 @@ pub struct Collected {
     pub at: Checkpoint,
 }
 
-/// A marked key. It is logged and sent in `postcard`'s encoding, with the key's hash.
+/// The entry of a key. It is logged and sent in `postcard`'s encoding, with the key's hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marked {
+pub struct Entry {
     partition: u16,
-    /// The checkpoints before the key's first and last versions that were in a window.
+    /// The checkpoints before the key's first and last versions that were in a window. Without a mark, `first` is the later one.
     first: Checkpoint,
     last: Checkpoint,
     /// The fields of [`Collected`], which take less memory here.
@@ -44,16 +76,14 @@ pub struct Marked {
 }
 
 /// Entries with the hashes of their keys.
-pub type Page = Vec<(u64, Marked)>;
+pub type Page = Vec<(u64, Entry)>;
 
-impl Marked {
-    fn new(partition: u16, time: u64) -> Self {
-        let first = Checkpoint::before(time);
-        Self { partition, first, last: first, time: 0, collected_at: Checkpoint::ZERO, is_unlogged: false }
-    }
-
-    fn is_in(&self, windows: &[Range<u64>]) -> bool {
-        windows.iter().any(|window| self.first.time() < window.end && window.start < self.last.plus(1).time())
+impl Entry {
+    /// An entry without a tombstone, which is marked at a version time if one is given.
+    fn new(partition: u16, mark: Option<u64>) -> Self {
+        let (first, last) =
+            mark.map(Checkpoint::before).map_or((Checkpoint::MAX, Checkpoint::ZERO), |at| (at, at));
+        Self { partition, first, last, time: 0, collected_at: Checkpoint::ZERO, is_unlogged: false }
     }
 
     /// Keeps the newer tombstone, or the earlier collection of the same one.
@@ -75,9 +105,9 @@ pub struct RetainedTombstones(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    windows: Vec<Range<u64>>,
+    scope: Scope,
     now: Checkpoint,
-    entries: BTreeMap<u64, Marked>,
+    entries: BTreeMap<u64, Entry>,
     entries_max: usize,
     /// The entries with a tombstone.
     tombstones: usize,
@@ -88,27 +118,33 @@ struct Table {
 }
 
 impl Table {
-    fn merge(&mut self, hash: u64, new: Marked) {
+    fn merge(&mut self, hash: u64, new: Entry) {
         let old = self.entries.get(&hash).copied();
         let merged = old.map_or(new, |old| old.merged(new));
+        let has_spare_room = self.entries.len() < self.entries_max / UNMARKED_SHARE;
+        if !(old.is_some()
+            || self.scope.has_mark(&new)
+            || (has_spare_room && self.scope.is_apart_at(new.time)))
+        {
+            return;
+        }
         if old.is_none() && self.entries_max <= self.entries.len() {
             self.refused += 1;
         } else if old != Some(merged) {
             self.tombstones += usize::from(merged.time != 0 && old.is_none_or(|old| old.time == 0));
             self.unlogged.extend(old.is_none_or(|old| !old.is_unlogged).then_some(hash));
-            self.entries.insert(hash, Marked { is_unlogged: true, ..merged });
+            self.entries.insert(hash, Entry { is_unlogged: true, ..merged });
         }
     }
 }
 
 impl RetainedTombstones {
-    /// Replaces the windows, and drops the entries that none of them needs.
-    pub fn set_windows(&self, windows: &[Range<u64>], capacity_bytes: usize) {
+    /// Replaces the scope, and drops the entries outside it.
+    pub fn set_scope(&self, scope: &Scope, capacity_bytes: usize) {
         let table = &mut *self.0.lock();
         table.entries_max = (capacity_bytes / CAPACITY_PER_ENTRY).min(ENTRIES_MAX);
-        let stays = |old: &Range<u64>| windows.iter().any(|new| new.start <= old.start && old.end <= new.end);
-        if !std::mem::replace(&mut table.windows, windows.to_vec()).iter().all(stays) {
-            table.entries.retain(|_, entry| entry.is_in(windows));
+        if !scope.includes(&std::mem::replace(&mut table.scope, scope.clone())) {
+            table.entries.retain(|_, entry| scope.has_mark(entry) || scope.is_apart_at(entry.time));
             table.tombstones = table.entries.values().filter(|entry| entry.time != 0).count();
             table.unlogged.retain(|hash| table.entries.contains_key(hash));
             table.unlogged.shrink_to_fit();
@@ -122,16 +158,14 @@ impl RetainedTombstones {
         std::mem::take(&mut table.refused)
     }
 
-    /// Retains a tombstone of this version time if its key is marked, or if it is from a window itself. Call it before the record
-    /// is dropped.
+    /// Retains a tombstone of this version time if it or its key's mark is in scope. Call it before the record is dropped.
     pub fn on_collected(&self, partition: u16, key: &[u8], time: u64) {
-        let (hash, mut table) = (xxh3_64(key), self.0.lock());
-        let own_mark =
-            table.windows.iter().any(|window| window.contains(&time)).then(|| Marked::new(partition, time));
-        if let Some(mark) = own_mark.or_else(|| table.entries.get(&hash).copied()) {
+        let mut table = self.0.lock();
+        if !table.scope.windows.is_empty() {
+            let mark = table.scope.windows.iter().any(|window| window.contains(&time)).then_some(time);
             // A replay collects before the first tick.
             let collected_at = table.now.max(Checkpoint::before(time));
-            table.merge(hash, Marked { time, collected_at, ..mark });
+            table.merge(xxh3_64(key), Entry { time, collected_at, ..Entry::new(partition, mark) });
         }
     }
 
@@ -148,7 +182,7 @@ impl RetainedTombstones {
         self.0.lock().tombstones
     }
 
-    /// Whether no key is marked.
+    /// Whether the table has no entry.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.lock().entries.is_empty()
@@ -162,13 +196,11 @@ impl RetainedTombstones {
         (page, entries.next().map(|(hash, _)| hash))
     }
 
-    /// Adds those entries of the log or of another member that a window needs.
+    /// Adds those entries of the log or of another member that are in scope.
     pub fn merge(&self, page: Page) {
         let mut table = self.0.lock();
         for (hash, entry) in page {
-            if entry.is_in(&table.windows) {
-                table.merge(hash, entry);
-            }
+            table.merge(hash, entry);
         }
     }
 
@@ -210,7 +242,7 @@ impl Marker {
         shard: usize,
         shard_count: usize,
     ) -> Option<Box<Self>> {
-        let windows = table.0.lock().windows.clone();
+        let windows = table.0.lock().scope.windows.clone();
         (!windows.is_empty())
             .then(|| Box::new(Self { table: Arc::clone(table), windows, shard, shard_count }))
     }
@@ -218,7 +250,7 @@ impl Marker {
     /// Marks a key if its record of this version time is from a window.
     pub(super) fn on_replaced(&self, slot: usize, key: &[u8], time: u64) {
         if self.windows.iter().any(|window| window.contains(&time)) {
-            self.table.0.lock().merge(xxh3_64(key), Marked::new(self.partition(slot), time));
+            self.table.0.lock().merge(xxh3_64(key), Entry::new(self.partition(slot), Some(time)));
         }
     }
 
@@ -241,7 +273,7 @@ mod tests {
 
     fn table_for(capacity_bytes: usize) -> Arc<RetainedTombstones> {
         let table = Arc::new(RetainedTombstones::default());
-        table.set_windows(&WINDOWS, capacity_bytes);
+        table.set_scope(&Scope { windows: WINDOWS.to_vec(), apart_since: None }, capacity_bytes);
         table
     }
 
@@ -258,8 +290,20 @@ mod tests {
         }
         let retained = || ([b"a", b"b", b"c", b"d"].map(|key| table.of(key).time / SECOND), table.count());
         assert_eq!(retained(), ([0, 30, 30, 10], 3));
-        table.set_windows(&WINDOWS[1..], usize::MAX);
+        table.set_scope(&Scope { windows: WINDOWS[1..].to_vec(), apart_since: None }, usize::MAX);
         assert_eq!((retained(), table.take_unlogged(9).len()), (([0, 0, 30, 0], 1), 1));
+    }
+
+    #[test]
+    fn unmarked_keys_get_only_spare_room_and_only_while_a_member_may_be_running() {
+        let (table, capacity_bytes) = (RetainedTombstones::default(), 40 * CAPACITY_PER_ENTRY);
+        let scope = Scope { windows: WINDOWS.to_vec(), apart_since: Some(10 * SECOND) };
+        table.set_scope(&scope, capacity_bytes);
+        (0..50).for_each(|key| table.on_collected(0, &[key], 30 * SECOND));
+        (50..80).for_each(|key| table.on_collected(0, &[key], 10 * SECOND));
+        assert_eq!((table.count(), table.tick(0)), (40, 0));
+        table.set_scope(&Scope { apart_since: None, ..scope }, capacity_bytes);
+        assert_eq!(table.count(), 30);
     }
 
     #[test]

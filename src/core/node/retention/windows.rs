@@ -92,6 +92,15 @@ impl Windows {
         let stored = |window: &Window| (window.member, window.times.clone(), window.has_returned);
         self.0.iter().map(stored).eq(logged.0.iter().map(stored))
     }
+
+    /// The earliest start among the windows of the selected members.
+    pub(super) fn first_start(&self, is_selected: impl Fn(MemberId) -> bool) -> Option<u64> {
+        self.0
+            .iter()
+            .filter(|window| is_selected(MemberId(window.member)))
+            .map(|window| window.times.start)
+            .min()
+    }
 }
 
 #[cfg(test)]

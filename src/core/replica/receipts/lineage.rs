@@ -186,11 +186,6 @@ impl Lineage {
             self.own.add_late(LateValues { sealed, oldest: Checkpoint::ZERO, age: sealed.0 });
         }
     }
-
-    /// The checkpoint that was sealed when this copy last received a late value.
-    pub(super) fn last_late_arrival(&self) -> Checkpoint {
-        self.own.late.iter().map(|late| late.sealed).max().unwrap_or_default()
-    }
 }
 
 #[cfg(test)]

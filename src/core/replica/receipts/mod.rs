@@ -10,6 +10,7 @@
 //! receipts lag.
 
 mod lineage;
+mod loads;
 mod statement;
 mod stored;
 mod table;
@@ -27,6 +28,7 @@ use crate::storage::tally::Checkpoint;
 use crate::storage::{Cursor, Scan};
 use crate::sync::{Mutex, MutexGuard};
 use lineage::Lineage;
+use loads::Loads;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use stored::Note;
@@ -59,8 +61,8 @@ struct Book {
     table: Table,
     /// The lineage of each local copy, indexed by partition.
     lineages: Vec<Arc<Lineage>>,
-    /// [`Replica::reloaded_until`], by partition.
-    reloaded_until: Vec<Checkpoint>,
+    /// The loads into each local copy, indexed by partition.
+    loads: Vec<Loads>,
     /// The copies whose current ID another member may know.
     published: PartitionSet,
     /// The sealed checkpoint in the log; `None` until the log has this process's state.
@@ -91,7 +93,7 @@ impl Receipts {
         let book = Book {
             run,
             lineages: vec![lineage; partitions.into()],
-            reloaded_until: vec![Checkpoint::ZERO; partitions.into()],
+            loads: vec![Loads::NONE; partitions.into()],
             ..Book::default()
         };
         Self(Some(Mutex::new(book)))
@@ -105,13 +107,6 @@ impl Book {
 
     fn partitions(&self) -> std::ops::Range<u16> {
         0..self.lineages.len() as u16
-    }
-
-    /// Records that a load or a transfer brings old values, which a receipt must cover soon.
-    fn note_old_values(&mut self, partition: u16) {
-        self.needed = self.needed.max(self.sealed.plus(1));
-        // The sealed checkpoint is less than two behind cluster time.
-        self.reloaded_until[usize::from(partition)] = self.sealed.plus(1);
     }
 
     /// Changes a lineage, and returns whether it differs now.
@@ -180,6 +175,10 @@ impl Replica {
     ) {
         let Some(mut book) = self.book() else { return };
         let valid: Vec<_> = matches.iter().filter(|it| book.lineage(it.partition).copy() == it.own).collect();
+        self.note_loads(
+            &mut book,
+            valid.iter().filter_map(|it| Some((it.partition, statement?.loads(it.partition)?))),
+        );
         let mut new = Table::default();
         valid.iter().for_each(|it| new.insert(it.partition, it.theirs, until, is_fallback(it.partition)));
         if let Some(statement) = statement.filter(|_| !inject!(self, receipts_are_not_inherited)) {
@@ -218,21 +217,6 @@ impl Replica {
         losses.into_iter().for_each(|(partition, _)| self.engine.restart_tally(partition));
     }
 
-    /// Accounts for a loaded value, before it is compared with the stored one. An equal value may have been deleted on the other
-    /// replicas, so their receipts must stop covering it although nothing is stored.
-    pub(super) fn expect_load(&self, partition: u16, time: u64) {
-        let Some(mut book) = self.book().filter(|book| book.partitions().contains(&partition)) else {
-            return;
-        };
-        let (sealed, oldest) = (book.sealed, Checkpoint::before(time));
-        if oldest < sealed && !inject!(self, late_values_are_covered) {
-            book.note_old_values(partition);
-            if book.change(partition, |lineage| lineage.note_late(sealed, oldest, None)) {
-                self.log_lineages(&mut book, &[partition]);
-            }
-        }
-    }
-
     /// The part of [`Self::expect_copies`] that must precede all pages that are stored in parallel.
     pub(super) fn seal_for_copies(&self, source: &Statement) {
         drop(self.sealed_book(source.checkpoint()));
@@ -250,8 +234,11 @@ impl Replica {
         };
         oldest.keys().all(|partition| book.partitions().contains(partition)).then_some(())?;
         let (sealed, mut changed) = (book.sealed, Vec::new());
-        for (partition, oldest) in oldest.into_iter().filter(|(_, oldest)| *oldest < sealed) {
+        oldest.retain(|_, oldest| *oldest < sealed);
+        self.inherit_loads(&mut book, source, oldest.keys().copied());
+        for (partition, oldest) in oldest {
             let source = source
+                .filter(|it| book.shares_loads_with(it, partition))
                 .and_then(|it| it.lineage(partition))
                 .filter(|_| !inject!(self, lineages_are_not_inherited));
             let differs = book.change(partition, |lineage| {
@@ -264,7 +251,7 @@ impl Replica {
                     lineage.inherit(source, until.min(sealed));
                 }
             });
-            book.note_old_values(partition);
+            book.needed = book.needed.max(sealed.plus(1));
             changed.extend(differs.then_some(partition));
         }
         self.log_lineages(&mut book, &changed);
@@ -308,11 +295,6 @@ impl Replica {
         let previous = Checkpoint::before(time);
         let next = Some(previous.plus(1)).filter(|_| !inject!(self, late_values_hide_between_checkpoints));
         next.into_iter().chain([previous]).filter_map(bound).map(Checkpoint::time).fold(time, u64::min)
-    }
-
-    /// After this checkpoint, no `load` has brought an old value into a partition, directly or through a transfer.
-    pub(super) fn reloaded_until(&self, partition: u16) -> Checkpoint {
-        self.book().map_or(Checkpoint::MAX, |book| book.reloaded_until[usize::from(partition)])
     }
 
     /// The checkpoint before which these receipts for another copy cover its values, if it has had the same late values as the

@@ -4,6 +4,7 @@
 //! for what the response lists, and the lineages for what it carries.
 
 use super::lineage::Lineage;
+use super::loads::Loads;
 use super::table::Table;
 use super::{Book, CopyId};
 use crate::peer::PartitionSet;
@@ -16,6 +17,8 @@ use std::collections::BTreeMap;
 const WRAPPED: u8 = 41;
 /// The room that a page of records must leave for its statement. Lineages get half of it, and further ones are omitted.
 pub const STATEMENT_BYTES_MAX: usize = 80 << 10;
+/// Further copies share one bound on their loads, so that the loads take at most 10 KiB of a statement.
+const LOADS_MAX: usize = 1_024;
 
 /// Selects the parts of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +64,8 @@ pub struct Statement {
     checkpoint: Checkpoint,
     untracked_until: Checkpoint,
     run: CopyId,
-    /// What each copy's ID adds to `run`.
+    /// What each copy's ID adds to `run`. Since frame version 10, each copy's [`Loads`] follow; the last number applies to all
+    /// further copies. Release 0.4.0 ignores them.
     losses: Vec<u64>,
     receipts: Table,
     /// Each copy's digest root, and its tally at the checkpoint.
@@ -117,6 +121,23 @@ impl Statement {
         let at = self.position(partition)?;
         self.lineages.iter().find(|(_, positions)| positions.binary_search(&at).is_ok()).map(|(it, _)| it)
     }
+
+    /// The loads into a copy; `None` if the member's release does not report them.
+    pub(super) fn loads(&self, partition: u16) -> Option<Loads> {
+        let all = self.losses.get(self.partitions.len()..)?;
+        all.get(usize::from(self.position(partition)?)).or(all.last()).copied().map(Loads::from_bits)
+    }
+
+    fn set_loads(&mut self, book: &Book) {
+        let mut all = self.partitions.iter().map(|partition| book.loads[usize::from(*partition)]);
+        let mut stated: Vec<Loads> = all.by_ref().take(LOADS_MAX).collect();
+        stated.extend(all.reduce(Loads::merged));
+        while matches!(stated[..], [.., before, last] if before == last) {
+            stated.pop();
+        }
+        self.losses.truncate(self.partitions.len());
+        self.losses.extend(stated.into_iter().map(Loads::to_bits));
+    }
 }
 
 impl Book {
@@ -140,7 +161,7 @@ impl Replica {
             (self.engine.digest(*partition).root(), tally)
         };
         let with_receipts = partitions.iter().copied().zip(0..).take_while(|_| purpose != Purpose::Copy);
-        Some(Statement {
+        let mut statement = Statement {
             checkpoint: book.sealed,
             untracked_until: book.untracked_until,
             run: book.run,
@@ -149,7 +170,9 @@ impl Replica {
             sums: partitions.iter().filter(|_| purpose == Purpose::Compare).map(sums_of).collect(),
             lineages: Vec::new(),
             partitions,
-        })
+        };
+        statement.set_loads(&book);
+        Some(statement)
     }
 
     /// Appends a statement and the response that `answer` appends. A copy that has a loss meanwhile is stated under its new ID
@@ -181,6 +204,7 @@ impl Replica {
                 bytes <= STATEMENT_BYTES_MAX / 2
             });
         }
+        statement.set_loads(&book);
         drop(book);
         out.splice(start..start, encode(&statement, Vec::new()));
         true

@@ -4,6 +4,7 @@
 //! skipped; one that takes proof away may not.
 
 use super::lineage::Lineage;
+use super::loads::Loads;
 use super::statement::encode;
 use super::table::{Receipt, Table};
 use super::{Book, CopyId};
@@ -64,6 +65,7 @@ pub struct ReplayedReceipts {
     partitions: Option<u16>,
     table: Table,
     lineages: BTreeMap<u16, Arc<Lineage>>,
+    loads: BTreeMap<u16, Loads>,
     sealed: Checkpoint,
     untracked_until: Checkpoint,
     /// The entries were copied into a new log, so some may be missing, and its length says nothing.
@@ -76,6 +78,7 @@ impl ReplayedReceipts {
     /// Applies an entry, if it concerns receipts.
     pub fn learn(&mut self, entry: &Entry<'_>) {
         if let Entry::Receipts { note } = *entry {
+            self.loads.extend(Loads::in_note(note));
             match postcard::from_bytes(note) {
                 Ok(note) => self.apply(note),
                 Err(_) => *self = Self::default(),
@@ -154,11 +157,14 @@ impl Replica {
         let is_salvaged = is_salvaged || replayed.is_copy;
         let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
         let Some(mut book) = self.sealed_book(end) else { return };
-        book.reloaded_until.fill(Checkpoint::before(latest).max(replayed.sealed));
+
         if replayed.partitions != Some(book.partitions().end) {
             replayed = ReplayedReceipts { untracked_until: end, ..ReplayedReceipts::default() };
         }
         book.partitions().for_each(|partition| replayed.apply_late(partition));
+        for (partition, loads) in replayed.loads.range(book.partitions()) {
+            book.loads[usize::from(*partition)] = *loads;
+        }
         // The last process may have run on after this directory was copied, so its ID proves only what the log has sealed. The
         // directory as it is has an ID too, which every process that starts from it derives alike.
         let writer = replayed.lineages.get(&0).map_or(book.run, |lineage| lineage.copy());
@@ -166,9 +172,6 @@ impl Replica {
             CopyId(xxh3_64([writer.0, latest, entries as u64].map(u64::to_le_bytes).as_flattened()));
         let (run, mut own) = (book.run, Table::default());
         for (&partition, stored) in replayed.lineages.range(book.partitions()) {
-            // Old versions do not advance the log's time.
-            let reloaded_until = &mut book.reloaded_until[usize::from(partition)];
-            *reloaded_until = stored.last_late_arrival().plus(1).max(*reloaded_until);
             // A fallback replica has no receipts of its own.
             let is_fallback = replayed.table.of(partition).next().is_none();
             own.insert(partition, stored.copy(), replayed.sealed, is_fallback);
@@ -215,6 +218,7 @@ impl Replica {
         self.log_note(&Note::All { partitions: book.partitions().end, table: book.table.clone() });
         book.logged = Some(book.sealed);
         self.log_lineages(book, &book.partitions().collect::<Vec<_>>());
+        self.log_loads(book, book.partitions());
         self.log_note(&Note::Sealed { sealed: book.sealed, untracked_until: book.untracked_until });
     }
 

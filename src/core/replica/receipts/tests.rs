@@ -193,3 +193,18 @@ fn a_replay_that_drops_items_by_its_own_clock_vouches_for_nothing() {
     });
     assert_eq!(vouches, [true, false]);
 }
+
+#[test]
+fn a_copy_that_missed_a_delete_learns_of_the_reload_although_it_copies_nothing() {
+    let [stale, voucher, loaded] = [1, 2, 3].map(replica);
+    store(&stale, 0, 10);
+    pull(&voucher, &stale, 100);
+    purge(&voucher, 0);
+    loaded.seal(Checkpoint(200));
+    loaded.expect_load(0, Checkpoint(10).time());
+    store(&loaded, 0, 10);
+    assert_eq!(covered(&stale, &voucher), Some(100));
+    pull(&stale, &loaded, 201);
+    assert_eq!(covered(&stale, &voucher), Some(10));
+    assert_eq!([201, 202].map(|at| stale.may_have_loaded_since(0, Checkpoint(at))), [true, false]);
+}
