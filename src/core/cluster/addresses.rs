@@ -9,7 +9,7 @@
 use crate::sorted::CompactSort;
 use std::net::{SocketAddr, SocketAddrV4};
 
-/// A client passes the filter of 100 members with a probability of 5%.
+/// The size of the Bloom filter in 64-bit words. With 100 members, its false positive rate is 5%.
 const FILTER_WORDS: usize = 32;
 
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Minimum interval between greetings to an unauthenticated process while the mismatch is unknown.
 const GREET_EVERY: Duration = Duration::from_millis(400);
-/// The interval once the mismatch is known. A refusal expires unless it is refreshed.
+/// Minimum interval between greetings once the mismatch is known. A refusal expires unless it is refreshed.
 const REFUSE_EVERY: Duration = Duration::from_secs(5);
 /// Lifetime of a refusal; a process that is silent for this long may have exited.
 const REFUSED_FOR: Duration = Duration::from_secs(30);
@@ -44,7 +44,7 @@ pub struct Applicants {
     id: MemberId,
     start: Generation,
     seed: u64,
-    /// Keyed by source address.
+    /// The processes that were greeted or refused, by source address.
     refused: VecMap<SocketAddr, Applicant>,
     /// Generations under address validation, keyed by advertised address.
     claims: VecMap<(SocketAddr, Generation), Claim>,

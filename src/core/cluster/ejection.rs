@@ -11,7 +11,7 @@
 //! 3. An accusation ends after `ON_TIME_MIN` consecutive timely probe replies. The member then advertises its return,
 //!    [catches up](crate::replica::state) and serves again.
 //!
-//! Distance and saturation are no lateness. A saturated link counts only if it is a [bottleneck](note_bottlenecks).
+//! Delay from distance or saturation does not count as lateness, unless the link is a [bottleneck](note_bottlenecks).
 //!
 //! At most one member in `EJECTED_SHARE` is ejected, and none while a member is down: a slow replica is better than none.
 
@@ -50,11 +50,11 @@ pub struct Lateness {
     /// The moving average of late replies, scaled by [`ONE`].
     share: AtomicU32,
     noted_at: AtomicU64,
-    /// Since when the share is too large; 0 = it is not.
+    /// Since when `share` has exceeded [`LATE_SHARE_MAX`]; 0 if it does not.
     late_since: AtomicU64,
-    /// Since when it is accused; 0 = it is not.
+    /// Since when this node has accused the peer of being slow; 0 if it does not.
     accused_at: AtomicU64,
-    /// Stamp of the last probe, and of the last that was answered in time.
+    /// The send times of the last probe, and of the last one that was answered in time.
     probed_at: AtomicU64,
     answered: AtomicU64,
     /// Probes in a row that were answered in time.
@@ -102,7 +102,7 @@ impl Lateness {
         self.share.store(0, Ordering::Relaxed);
     }
 
-    /// Whether this node accuses it.
+    /// Whether this node currently accuses the peer of being slow.
     #[must_use]
     pub fn is_accused(&self) -> bool {
         self.accused_at.load(Ordering::Relaxed) != 0
@@ -118,7 +118,7 @@ impl Lateness {
         at != Instant::ZERO && now.since(at) < ACCUSATION_TTL
     }
 
-    /// The member has answered the probe that was sent at `stamp`.
+    /// Records the reply to the probe sent at `stamp`, unless it took longer than `late_after`.
     pub fn on_echo(&self, now: Instant, stamp: u64, late_after: Duration) {
         if now.since(Instant::from_nanos(stamp)) <= late_after {
             self.answered.store(stamp, Ordering::Relaxed);

@@ -9,10 +9,11 @@ use crate::ids::Generation;
 use crate::peer::stream::STREAM_SEQUENCE_BIT;
 use crate::time::{Duration, Instant};
 
-/// Frames are reordered by thousands when a sender thread is preempted after numbering some.
+/// The size of the anti-replay window in 64-bit words. Frames are reordered by thousands when a sender thread is
+/// preempted after numbering some.
 const WINDOW_WORDS: usize = 128;
 const WINDOW_BITS: u64 = WINDOW_WORDS as u64 * 64;
-/// The frames that one check for loss looks at.
+/// The most sequence numbers that one check for loss examines.
 const LOSS_SAMPLE: u64 = 256;
 /// How fast the lowest seen delay may rise again: 1 ms per second. Real clocks drift a thousand times
 /// slower; a stepped clock is followed within minutes.
@@ -21,11 +22,11 @@ const SKEW_RISE_PER_S: i64 = 1_000_000;
 /// The interval at which the baseline for detecting a local clock freeze is updated. Frames queued during a freeze arrive in
 /// a burst, each only slightly faster than the last, so comparing neighbours would miss it.
 const BASELINE_INTERVAL: Duration = Duration::from_secs(1);
-/// Smaller differences, in nanoseconds, are network jitter or clock drift.
+/// The least lead over the baseline, in nanoseconds, that suggests a local clock freeze. Less is jitter or drift.
 const AHEAD_MIN: i64 = 50_000_000;
 /// If all of a peer's frames are stale for this long, its clock is assumed to have frozen.
 const STALE_FOR: Duration = Duration::from_secs(1);
-/// The stale frames needed for that assumption: a few may really be delayed.
+/// The consecutive stale frames needed to assume that a peer's clock has frozen. A few may really be delayed.
 const STALE_FRAMES_MIN: u32 = 4;
 
 /// The receive state for one peer.
@@ -37,13 +38,13 @@ pub(super) struct Inbound {
     pub latest: Generation,
     peer: Window,
     gossip: Window,
-    /// The numbers of its tracked messages.
+    /// The window that deduplicates the peer's tracked messages.
     tracked: Option<Box<Window>>,
-    /// The highest numbers of the peer lane at the last two checks for loss; 0 where there was none.
+    /// The highest sequence numbers of the peer lane at the last two checks for loss; 0 where there was none.
     checked: [u64; 2],
-    /// The last number on the stream, which delivers in order.
+    /// The last sequence number on the TCP stream, which delivers in order.
     stream: u64,
-    /// The frames of the peer lane that have come by UDP.
+    /// The number of peer-lane frames received by UDP, modulo 2^32.
     pub datagram_frames: u32,
     /// Lowest seen difference between our clock and the sender's, delay included, in nanoseconds.
     skew: i64,
@@ -191,7 +192,7 @@ impl Inbound {
         }
     }
 
-    /// The frames that the peer has sent by UDP, as far as they show that.
+    /// The highest peer-lane sequence number received by UDP, which is a lower bound on the frames sent.
     pub fn highest_sequence(&self) -> u64 {
         self.peer.highest
     }

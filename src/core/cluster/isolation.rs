@@ -26,7 +26,7 @@ use crate::time::{Duration, Instant};
 
 /// The most members that a node monitors. In a larger cluster they are a sample.
 const MONITORED_MAX: usize = 31;
-/// The neighbours on each side. Both ends of a pair count the same ping.
+/// The neighbours that a node pings on each side in ID order. One ping serves both ends of a pair.
 const NEIGHBOURS: usize = 2;
 /// The ping interval for lost members that are not monitored.
 const LOST_EVERY: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const DEFER: Duration = Duration::from_millis(20);
 /// Lost members pinged per held request; the next request pings others. One reply ends the isolation.
 const PINGS_PER_REQUEST: usize = 8;
-/// The minimum interval between such pings to one member.
+/// The minimum interval between pings to one lost member on behalf of held requests.
 pub const ASK_EVERY: Duration = Duration::from_millis(5);
 
 /// Removed members of a lost majority are pinged for this long. After that only gossip looks for them.
@@ -107,7 +107,7 @@ pub fn is_alarmed(view: &ClusterView, now: Instant, since: Instant, suspect_afte
         || (0..).zip(view.members()).any(|(index, it)| warns(&it.peer) && view.is_up(index))
 }
 
-/// The review of a node that is not alarmed.
+/// The cheap isolation check of a node that is not [alarmed](is_alarmed): it only pings quiet neighbours.
 #[must_use]
 pub fn review_neighbours(
     view: &ClusterView,
@@ -124,7 +124,7 @@ pub fn review_neighbours(
 }
 
 fn neighbours(view: &ClusterView) -> impl Iterator<Item = u16> {
-    // One that is marked down has raised its alarm long before.
+    // A neighbour that is marked down has triggered the alarm long before.
     let live = || ring(view).filter(|member| view.is_up(*member));
     live().take(NEIGHBOURS).chain(live().rev().take(NEIGHBOURS))
 }

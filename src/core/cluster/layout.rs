@@ -95,7 +95,7 @@ impl Layout {
         }
     }
 
-    /// The table for a view in which the members have these indexes. Most views have the same as the one before.
+    /// The partition table with members renumbered to their indexes in a view. It is cached, because those rarely change.
     pub(super) fn table_for(&self, places: &[Option<u16>]) -> PartitionTable {
         let mut renamed = self.renamed.lock();
         renamed.take_if(|(known, _)| *known != places);

@@ -1,4 +1,4 @@
-//! Tells running processes from recordings, among the senders of encrypted frames that were not made for this process.
+//! Replay protection by challenge-response, for encrypted frames that are not addressed to this process's generation.
 //!
 //! Invariant: a sender counts as running only after it has echoed a nonce of this process. This module sends nothing.
 
@@ -9,13 +9,13 @@ use std::net::SocketAddr;
 
 /// The least time between two challenges, or two corrections, to one sender.
 const CHALLENGE_EVERY: Duration = Duration::from_millis(100);
-/// The most senders. The oldest makes room, and is challenged again if it returns.
+/// The most senders tracked. The oldest is dropped first, and is challenged again if it returns.
 const SENDERS_MAX: usize = 1_024;
 
 /// A member's ID and the generation of its process.
 pub type Process = (MemberId, Generation);
 
-/// The senders, oldest first.
+/// The challenge state of each sender of misaddressed frames, oldest first.
 #[derive(Debug, Default)]
 pub struct Liveness(VecDeque<Sender>);
 
@@ -28,7 +28,7 @@ struct Sender {
     corrected_at: Instant,
     is_due: bool,
     is_running: bool,
-    /// Its last gossip frame, until it answers.
+    /// The sender's last gossip frame, held until it answers the challenge.
     held: Option<Vec<u8>>,
 }
 
@@ -60,7 +60,8 @@ impl Liveness {
         sender.is_running
     }
 
-    /// Whether to tell a running sender of this process now. Its answer may be misaddressed again, and must not start a loop.
+    /// Rate-limits the frames that tell a sender this node's generation, and returns whether one may go now. The answer
+    /// may be misaddressed again, and must not start a loop.
     pub fn may_correct(&mut self, now: Instant, process: Process) -> bool {
         let sender = self.0.iter_mut().find(|it| it.process == process);
         sender

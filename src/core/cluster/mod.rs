@@ -112,7 +112,7 @@ pub struct HolderInfo {
     pub member: u16,
     /// It is a replica in the current layout.
     pub current_replica: bool,
-    /// It was a replica in a layout that is being replaced, and is none any more.
+    /// Whether the member is a replica in a layout that is being replaced, but not in the current one.
     pub former: bool,
     /// It is a replica in the oldest layout that is being replaced, which every member has.
     pub oldest: bool,

@@ -41,7 +41,7 @@ pub struct Peer {
     loading_at: AtomicU64,
     /// When its latest ejection was first seen.
     ejected_at: AtomicU64,
-    /// When the first request since its last frame was sent; 0 = none.
+    /// When the first request since the peer's last frame was sent; 0 = none.
     asked_at: AtomicU64,
     /// See [`Peer::ignore_requests_before`].
     requests_count_from: AtomicU64,
@@ -61,13 +61,13 @@ pub struct Peer {
     replaced: AtomicBool,
     /// See [`Peer::set_guess`].
     guess: AtomicBool,
-    /// 0 until its current process has reported it.
+    /// The peer's own `suspect-after-ms`; 0 until its current process has reported it.
     suspect_after_ms: AtomicU64,
     refused_space_at: AtomicU64,
     predecessor_heard_at: AtomicU64,
     /// When a new process last replaced one that had not finished a shutdown; 0 = never.
     crash_noticed_at: AtomicU64,
-    /// Its last report had it more than half full.
+    /// Whether the peer's last report showed more than half of its capacity in use.
     is_half_full: AtomicBool,
     /// Its typical read latency.
     pub usual_read: UsualDuration,
@@ -79,13 +79,13 @@ pub struct Peer {
     pub lateness: Lateness,
     /// Whether it receives this node's frames.
     pub reachability: Reachability,
-    /// The cause that it last reported. It is current only while the member is ejected.
+    /// The impairment that the peer last reported. It is current only while the peer is ejected.
     pub impairment: AtomicCell<Option<Impairment>>,
-    /// A value that needs TCP went to it since the watchdog last looked.
+    /// Whether a value that needs TCP was sent to the peer since the watchdog's last check.
     pub has_streamed: AtomicBool,
     /// A packed [`MemberStatus`].
     member_status: AtomicU64,
-    /// A copy of that in `inbound`, for the send path.
+    /// A copy of `inbound.generation`, which the send path reads without the lock.
     generation: AtomicU64,
     /// The generation in its gossip name. A rejoin raises that one, so it is only a guess.
     gossiped_generation: AtomicU64,
@@ -100,7 +100,7 @@ pub struct Peer {
     proven: AtomicU64,
     /// In nanoseconds; see [`Peer::take_ahead`].
     ahead: AtomicU64,
-    /// A leaf lock.
+    /// The anti-replay windows and the clock filter. A leaf lock.
     inbound: CachePadded<Mutex<Inbound>>,
     /// When the oldest pending acknowledgement was queued; 0 = none.
     ack_queued_at: AtomicU64,
@@ -143,7 +143,8 @@ impl Peer {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// The generation that encrypted frames name. The guess spares a new member the loss of the first frames.
+    /// The generation to which encrypted frames are addressed. Until the peer is heard it comes from gossip, so that
+    /// the first frames of a new member are not dropped.
     #[must_use]
     #[inline]
     pub fn addressed_generation(&self) -> Generation {
@@ -169,7 +170,7 @@ impl Peer {
         self.traffic.sequence.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The same for a frame with a part of a streamed message.
+    /// The next sequence number for a frame on the TCP stream to this member.
     pub(super) fn next_stream_sequence(&self) -> u64 {
         STREAM_SEQUENCE_BIT | (self.stream_sequence.fetch_add(1, Ordering::Relaxed) + 1)
     }
@@ -179,24 +180,24 @@ impl Peer {
         self.traffic.fragmented.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The frames that were sent to it by UDP.
+    /// The number of peer-lane frames sent to the peer by UDP.
     pub(super) fn frames_sent(&self) -> u64 {
         self.traffic.sequence.load(Ordering::Relaxed)
     }
 
-    /// The frames that its current process has delivered by UDP, modulo 2^32.
+    /// The number of peer-lane frames received by UDP from the peer's current process, modulo 2^32.
     #[must_use]
     pub fn frames_received(&self) -> u32 {
         self.inbound.lock().datagram_frames
     }
 
-    /// Whether this is the first copy of a tracked message of its process of this generation.
+    /// Records a tracked message. Returns `false` for a duplicate, or if `generation` is not the peer's current one.
     pub(crate) fn admit_tracked(&self, generation: Generation, number: u64) -> bool {
         let mut inbound = self.inbound.lock();
         inbound.generation == generation && inbound.admit_tracked(number)
     }
 
-    /// The frames that its current process has sent by UDP and those that have arrived, modulo 2^32.
+    /// How many UDP frames the peer's current process has sent, and how many of them have arrived, modulo 2^32.
     pub(super) fn frame_counts(&self) -> [u32; 2] {
         let inbound = self.inbound.lock();
         [inbound.highest_sequence() as u32, inbound.datagram_frames]
@@ -207,8 +208,8 @@ impl Peer {
         self.inbound.lock().check_loss(is_outage)
     }
 
-    /// Records a reply that came before its timeout. That follows the RTT, so the reply is still late if the path adds more than
-    /// `allowed` to the distance.
+    /// Records a reply that came before its timeout. The timeout adapts to the RTT, so the reply still counts as late
+    /// if the RTT exceeds what distance explains by more than `allowed`.
     #[inline]
     pub fn note_reply(&self, now: Instant, allowed: Duration) {
         if allowed < self.flow.rtt.detour() { self.note_late(now) } else { self.lateness.note(now, false) }
@@ -225,7 +226,8 @@ impl Peer {
         self.heard_while_down.store(self.heard_at().as_nanos(), Ordering::Relaxed);
     }
 
-    /// Whether it was heard since then. Gossip can report a return first, and its status may then be that of an earlier process.
+    /// Whether the peer was heard since [`Peer::note_down`], if that applies. Gossip can report a return first, and the
+    /// stored status may then be that of an earlier process.
     #[must_use]
     pub fn has_recent_status(&self) -> bool {
         let at = self.heard_while_down.load(Ordering::Relaxed);
@@ -402,7 +404,7 @@ impl Peer {
         self.was_unreachable(now, BACK_AFTER).then_some(since)
     }
 
-    /// When an earlier process of it was last heard as a member, if one was.
+    /// When an earlier process of this peer was last heard, if that process had joined.
     #[must_use]
     pub fn predecessor_heard_at(&self) -> Option<Instant> {
         Some(Instant::from_nanos(self.predecessor_heard_at.load(Ordering::Relaxed)))
@@ -466,7 +468,7 @@ impl Peer {
         self.shared.store(layout, Ordering::Release);
     }
 
-    /// Whether that is the last layout for which [`Peer::share`] was called.
+    /// Whether `layout` is the last one passed to [`Peer::share`].
     #[must_use]
     pub fn shares(&self, layout: u64) -> bool {
         self.shared.load(Ordering::Acquire) == layout
@@ -493,7 +495,7 @@ impl Peer {
         }
     }
 
-    /// The silence after which it skips this node, once it has reported that.
+    /// The timeout after which the peer bypasses a silent node; `None` until it has reported it.
     #[must_use]
     pub fn suspect_after_ms(&self) -> Option<u64> {
         Some(self.suspect_after_ms.load(Ordering::Relaxed)).filter(|timeout| *timeout != 0)
@@ -510,7 +512,7 @@ impl Peer {
         store_if_changed(&self.first_ping_at, 0, Ordering::Relaxed);
     }
 
-    /// It gets no ping now. Unless it has had one, its silence counts from here on.
+    /// Call it when a ping is withheld. Unless the peer has an unanswered ping already, its silence timer restarts at `now`.
     pub fn postpone_verdict(&self, now: Instant) {
         if self.first_ping_at.load(Ordering::Relaxed) == 0 {
             let _ = self
@@ -547,7 +549,8 @@ impl Peer {
         }
     }
 
-    /// A stalled thread dates its requests by the start of its turn. They must not make the peer seem silent since then.
+    /// Makes the failure detector ignore requests dated before `time`. A stalled thread dates its requests by the start
+    /// of its turn, and they must not make the peer seem silent since then.
     pub(crate) fn ignore_requests_before(&self, time: Instant) {
         self.requests_count_from.fetch_max(time.as_nanos(), Ordering::Relaxed);
     }
@@ -680,7 +683,7 @@ impl Peer {
         self.traffic.reads_in_flight.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// Reads that wait for it.
+    /// The number of reads that await the peer's reply.
     #[must_use]
     pub fn reads_in_flight(&self) -> i64 {
         self.traffic.reads_in_flight.load(Ordering::Relaxed)
@@ -691,13 +694,13 @@ impl Peer {
         self.traffic.writes_in_flight.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// Reads and writes that wait for it.
+    /// The number of reads and writes that await the peer's reply.
     #[must_use]
     pub fn in_flight(&self) -> i64 {
         self.reads_in_flight() + self.traffic.writes_in_flight.load(Ordering::Relaxed)
     }
 
-    /// Takes the fill level from its report.
+    /// Records whether the peer reports more than half of its capacity in use.
     pub fn note_fill(&self, live_bytes: u64, capacity_bytes: u64) {
         self.is_half_full.store(capacity_bytes / 2 < live_bytes, Ordering::Relaxed);
     }
@@ -716,7 +719,7 @@ impl Peer {
         self.refused_space_at.store(now.as_nanos(), Ordering::Relaxed);
     }
 
-    /// Clears the refusal, for a wipeout.
+    /// Undoes [`Peer::note_refused_space`], for a wipeout.
     pub fn forget_refused_space(&self) {
         self.refused_space_at.store(0, Ordering::Relaxed);
     }

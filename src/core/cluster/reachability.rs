@@ -43,7 +43,7 @@ impl Reachability {
         self.has_replied.load(Ordering::Relaxed)
     }
 
-    /// The peer has restarted, or this node has dropped the frames that it had received.
+    /// Clears the deaf state, as when the peer has restarted or this node has dropped the frames that it had received.
     pub fn reset(&self) {
         store_if_changed(&self.unanswered_since, 0, Ordering::Relaxed);
         if self.is_deaf() {
@@ -51,7 +51,7 @@ impl Reachability {
         }
     }
 
-    /// Without pings, a missing reply proves nothing.
+    /// Forgets the unanswered requests while pings are withheld, because a missing reply then proves nothing.
     pub(super) fn postpone_verdict(&self) {
         self.unanswered_since.store(0, Ordering::Relaxed);
     }
@@ -62,7 +62,7 @@ impl Reachability {
         self.is_deaf.load(Ordering::Relaxed)
     }
 
-    /// Updates the verdict, and returns whether the peer needs a ping. `quiet_for` is the time since its last frame.
+    /// Checks whether the peer is deaf, and returns whether it needs a ping. `quiet_for` is the time since its last frame.
     pub fn review(&self, now: Instant, quiet_for: Duration, suspect_after: Duration, rtt: Duration) -> bool {
         let since = self.unanswered_since.load(Ordering::Relaxed);
         if suspect_after + rtt < quiet_for {

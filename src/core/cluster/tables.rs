@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The break between two slices.
+/// The interval between two slices of a table's incremental computation.
 const SLICE_EVERY: Duration = Duration::from_millis(5);
-/// A fence discards the layout history, which the members then supply again. So many tables outlive that, for this long.
+/// How many recently used tables stay cached, and for how long. A fence discards the layout history, and the same
+/// tables are needed when the members supply it again.
 const RECENT_MAX: usize = 4;
 const RECENT_FOR: Duration = Duration::from_secs(60);
 
@@ -67,7 +68,7 @@ impl Inputs {
 pub struct Tables {
     building: Option<(Inputs, Builder)>,
     next_slice_at: Instant,
-    /// The one that was needed last comes last.
+    /// The cached tables with the time of their last use, least recently used first.
     recent: Vec<(Instant, Arc<PartitionTable>)>,
 }
 
@@ -103,7 +104,7 @@ impl Tables {
         self.building.as_ref().map(|_| self.next_slice_at)
     }
 
-    /// All layouts have been made, so only the recent tables are kept.
+    /// Drops any unfinished table, and all but the recent ones. Call it once all pending layouts are built.
     pub fn release(&mut self, now: Instant) {
         self.building = None;
         self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX));

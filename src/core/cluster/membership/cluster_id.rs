@@ -38,7 +38,7 @@ impl Founded {
     const WITH_ITEMS: u64 = 0xffff_fffe;
     const UNDECIDED: u64 = 0xffff_ffff;
 
-    /// What a cluster ID says.
+    /// Decodes from a cluster ID how the cluster was founded.
     #[must_use]
     pub fn of(cluster: u64) -> Self {
         match cluster >> u32::BITS {
@@ -49,7 +49,7 @@ impl Founded {
         }
     }
 
-    /// An ID that says this.
+    /// Makes a cluster ID that encodes this variant.
     fn id(self, random: u64) -> u64 {
         match self {
             Self::WithoutItems => random.clamp(1, (Self::WITH_ITEMS << u32::BITS) - 1),
@@ -194,7 +194,7 @@ impl Membership {
         self.cluster
     }
 
-    /// Generates a cluster ID, or decides an undecided one. All members derive the same new ID from that.
+    /// Generates a cluster ID, or replaces an undecided one. All members derive the same new ID from an undecided one.
     pub fn found(&mut self, founded: Founded) {
         let random = match self.cluster {
             0 => xxh3_64(format!("{} {}", self.me, self.first_start).as_bytes()),

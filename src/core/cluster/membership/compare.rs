@@ -6,11 +6,10 @@
 //! kind(1) = 1   sender, receiver, digest(8): "this is what I have"
 //! kind(1) = 2   sender, receiver, records: "this is what I have; yours was different"
 //! ```
-//! Foca has no exchange of state: its answer to an announcement names only members that are alive, as
-//! many as fit into one packet (82 of IPv4), picked at random. So a newcomer would learn of dead members
-//! late or never, and a rumour that was lost stays lost. Here a node asks another from time to time
-//! whether the lists agree, by a digest. Only if they do not, the whole list comes back, in as many
-//! packets as it takes. What is in it counts like gossip.
+//! Foca has no full state sync: its answer to an announcement names only live members, picked at random, and only as
+//! many as fit into one packet (82 with IPv4). A new node would learn of dead members late or never, and a lost update
+//! would stay lost. So each node periodically sends a digest of its list to another. Only if the digests differ does
+//! the list come back, in several packets if necessary.
 
 use super::Name;
 use super::pace::{COMPARE_PACKETS_MAX, PACKET_BYTES_MAX};
@@ -22,7 +21,7 @@ pub(super) const KIND_FOCA: u8 = 0;
 const KIND_DIGEST: u8 = 1;
 const KIND_RECORDS: u8 = 2;
 
-/// What a packet of this file says.
+/// A decoded digest or records packet.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Comparison {
     /// The sender.
@@ -39,7 +38,7 @@ pub(super) enum Body {
 }
 
 impl Comparison {
-    /// Reads a packet; `None` when it is not one of these, or broken.
+    /// Decodes a packet; `None` if it is malformed or of another kind.
     pub(super) fn parse(packet: &[u8]) -> Option<Self> {
         let (kind, mut rest) = packet.split_first()?;
         let mut codec = PostcardCodec;
@@ -60,8 +59,7 @@ impl Comparison {
     }
 }
 
-/// A number that two nodes with the same list share: a sum over the members, so that no order matters.
-/// Suspicions are left out; they change too often.
+/// An order-independent hash of a member list. Suspicions are left out, because they change too often.
 pub(super) fn digest<'a>(members: impl Iterator<Item = &'a Member<Name>>) -> u64 {
     members.fold(0, |sum, member| {
         let mut bytes = encoded(member.id(), 0, State::Alive);
@@ -70,14 +68,14 @@ pub(super) fn digest<'a>(members: impl Iterator<Item = &'a Member<Name>>) -> u64
     })
 }
 
-/// "This is what I have."
+/// Encodes the packet that starts a comparison.
 pub(super) fn digest_packet(from: &Member<Name>, to: &Name, digest: u64) -> Vec<u8> {
     let mut packet = head(KIND_DIGEST, from, to);
     packet.put_u64(digest);
     packet
 }
 
-/// The whole list, in packets; when there are too many, those that begin at `start`.
+/// Encodes the member list in at most [`COMPARE_PACKETS_MAX`] packets, beginning at index `start` and wrapping around.
 pub(super) fn record_packets(
     from: &Member<Name>,
     to: &Name,

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::ops::Bound;
 
 impl Membership {
-    /// Announces this node to some known addresses without an active member, in turn, where it is this node's turn.
+    /// Announces this node, round-robin, to a few known addresses without an active member. The members take turns.
     pub(super) fn dial(&mut self, now: Instant, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let (every, at_most) = pace::DIAL;
         self.dial_at = now + every;
@@ -36,8 +36,8 @@ impl Membership {
         }
     }
 
-    /// Whether this node is the one of all active members to dial an absent one in this second. Clocks that are apart,
-    /// and members that do not know the same others, cost a packet too many or too few now and then.
+    /// Whether this node is the one active member that dials `address` in this second. Clock skew or differing member
+    /// lists only cause an occasional extra or missing packet.
     fn is_my_turn(&self, now: Instant, address: SocketAddr, active: &VecSet<SocketAddr>) -> bool {
         let dialled_at = self.dialled_at.get(&address).copied().unwrap_or_default();
         if self.dials_alone {

@@ -6,7 +6,7 @@ use crate::time::Duration;
 use foca::{Notification, Timer};
 use std::net::SocketAddr;
 
-/// What foca wants done.
+/// The packets, timers and notifications that one call into foca has produced.
 #[derive(Debug, Default)]
 pub(super) struct FocaRuntime {
     pub(super) sends: Vec<(SocketAddr, Vec<u8>)>,

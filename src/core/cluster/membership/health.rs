@@ -1,23 +1,21 @@
 //! A local health multiplier, after Lifeguard (Dadgar, Phillips and Currey 2017, sections IV.A and IV.B). Invariant:
 //! a node's own pause never counts as a peer's failure.
 //!
-//! A node that loses its core, or whose network is bad, sees every other member fail. It must doubt
-//! itself first. [`Health`] keeps a score. It goes up when the loop came round late, when this node had
-//! to refute a suspicion or was called down, and when two members that it blamed proved to be alive. It
-//! goes down with every probe that is answered in time. The times of its probes and of its verdicts are
-//! multiplied by the score plus one, 1 to 8. While several different members in a row do not answer,
-//! verdicts wait twice as long.
+//! To a node that is starved of CPU or has a bad network, every other member seems to fail. So [`Health`] keeps a score
+//! of local trouble. It rises when a tick is late, when this node has to refute a suspicion or was marked down, and
+//! when two members that it suspected prove to be alive. It falls with every probe that is answered in time. Probe and
+//! suspicion timeouts are multiplied by the score plus one, 1 to 8. While several different members in a row do not
+//! answer, the suspicion timeout is at least doubled.
 //!
-//! A gap in the loop's time is worse than slowness, because the control plane drops what arrived
-//! meanwhile (see "Self-fencing" in docs/internals/membership.md): answers were sent and are lost. So a probe whose
-//! answer was to arrive in a gap blames no member; foca is told that it was answered. And no verdict falls in a late
-//! round, nor until the others have had some time to be heard. The price: a node whose every round is late judges no
-//! member, and a cluster of only such nodes finds its dead members when the load is gone.
+//! A pause is worse than slowness, because the control plane drops what arrived meanwhile (see
+//! "Self-fencing" in docs/internals/membership.md), including acks. So if a probe's ack was due during a pause, foca is
+//! told that it arrived. No member is marked down in a late tick, or before the others have had time to be heard. As a
+//! result, a node whose every tick is late marks no member down, and a cluster of only such nodes detects its dead
+//! members only once the load is gone.
 //!
-//! What foca cannot do: a suspicion does not carry its accuser, so independent accusations cannot be
-//! counted and cannot shorten the time-out (Lifeguard's section IV.B proper). Each accuser runs its own
-//! clock, and the first verdict counts. There is no negative acknowledgement either. That no member at
-//! all was heard during a probe stands in for its absence.
+//! Foca's suspicions do not name their accuser, so independent ones cannot be counted to shorten the timeout
+//! (Lifeguard's section IV.B proper). Each accuser runs its own timer, and the first to expire decides. Foca has no
+//! nack either. Hearing no member at all during a probe stands in for a missing nack.
 
 use super::Name;
 use crate::sorted::{VecMap, VecSet};
@@ -25,26 +23,25 @@ use crate::time::{Duration, Instant};
 use foca::{Header, Incarnation, Message, ProbeNumber};
 use std::net::SocketAddr;
 
-/// Highest score: time-outs are eight times as long.
+/// The highest score, at which timeouts are eight times as long.
 const SCORE_MAX: u32 = 7;
-/// So many different members failed to answer, and none answered in between: either they are all dead or this node is
-/// deaf, and it cannot tell.
+/// After failed probes of this many different members in a row, this node cannot tell whether they are dead or it is deaf.
 const BLIND_AFTER: usize = 3;
-/// Verdicts of a node that may be deaf wait so much longer. Not more, and its probes go on as quickly
-/// as ever: the last survivor of a cluster must learn that it is alone.
+/// The least factor on the suspicion timeout of a node that may be deaf. It is small, and does not slow the probes,
+/// because the last survivor of a cluster must learn that it is alone.
 const BLIND_MULTIPLIER: u32 = 2;
-/// A loop that has not come round for so long was away. Less than the default of `fence-after-ms`: what
-/// the fence drops must not be missed here.
+/// A longer gap between ticks counts as a pause. It is below the default `fence-after-ms`, so that every pause in which
+/// the fence drops packets is noticed here.
 const LATE: Duration = Duration::from_millis(250);
-/// After a gap, verdicts wait for as long as it was, at most for so long: a refutation that was lost is
-/// heard again within it.
+/// After a pause, suspicions are extended by its length, up to this limit. A lost refutation is gossiped again within
+/// this time.
 const QUIET_MAX: Duration = Duration::from_secs(1);
-/// So many failed probes in a row are forgiven for gaps, when a member was heard meanwhile. Beyond it a cluster in
-/// which every loop stumbles all the time would never find its dead.
+/// The most consecutive failed probes that pauses excuse, if some member was heard meanwhile. Without a limit, a
+/// cluster whose nodes all pause constantly would never detect a dead member.
 const PARDONS_MAX: u32 = 8;
-/// Members blamed and not yet heard again that are remembered.
+/// The most suspected members that are remembered, in order to detect false suspicions.
 const BLAMED_MAX: usize = 16;
-/// Two wrong accusations within this time are no accident.
+/// False suspicions of two different members within this time raise the score.
 const PROOF_TIME: Duration = Duration::from_secs(30);
 
 /// The probe that is under way.
@@ -53,24 +50,24 @@ struct Probe {
     target: Name,
     number: ProbeNumber,
     answered: bool,
-    /// When the last question was sent, to it or to others about it.
+    /// When the last direct or indirect ping was sent.
     asked_at: Instant,
-    /// A gap fell into the time in which an answer was to be expected.
+    /// Whether this node was paused while the ack was due.
     late: bool,
-    /// A member was heard in its time.
+    /// Whether any member was heard during the probe.
     heard: bool,
 }
 
 /// What to do with the probe that ends.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Leave it to foca.
+    /// Foca's own result of the probe applies.
     Stands,
-    /// Its failure means nothing: pretend that this member has answered it.
+    /// A local pause explains the failure, so foca gets a synthetic ack from this member.
     Pardoned(Name, ProbeNumber),
 }
 
-/// This node's opinion of itself.
+/// This node's local health score, and the probe history behind it.
 #[derive(Debug)]
 pub(super) struct Health {
     answer_within: Duration,
@@ -80,19 +77,19 @@ pub(super) struct Health {
     failing: VecSet<SocketAddr>,
     /// Members that this node accused lately.
     blamed: VecMap<SocketAddr, Name>,
-    /// The last of them that proved to be alive.
+    /// The last suspected member that proved to be alive, and when.
     proof: Option<(SocketAddr, Instant)>,
     pardons: u32,
-    /// No verdict before: there was a gap.
+    /// After a pause, suspicions are extended until this time.
     quiet_until: Instant,
     is_late: bool,
     incarnation: Incarnation,
-    /// Off in comparisons only.
+    /// `false` only in tests that compare with plain SWIM.
     enabled: bool,
 }
 
 impl Health {
-    /// Answers arrive within this time, unless they are lost.
+    /// `answer_within` is the time within which an ack arrives unless it is lost.
     pub(super) fn new(answer_within: Duration) -> Self {
         Self {
             answer_within,
@@ -109,7 +106,7 @@ impl Health {
         }
     }
 
-    /// Answers arrive within this time from now on.
+    /// Updates the time within which an ack is expected.
     pub(super) fn expect_within(&mut self, answer_within: Duration) {
         self.answer_within = answer_within;
     }
@@ -119,7 +116,7 @@ impl Health {
         self.enabled = false;
     }
 
-    /// By how much time-outs are longer than usual.
+    /// The factor on probe and suspicion timeouts.
     pub(super) fn multiplier(&self) -> u32 {
         if self.enabled { 1 + self.score } else { 1 }
     }
@@ -129,13 +126,13 @@ impl Health {
         self.incarnation
     }
 
-    /// The loop comes round, so long after the last time. Returns whether it was away.
+    /// Records a tick that comes `gap` after the previous one. Returns whether that counts as a pause.
     pub(super) fn on_round(&mut self, now: Instant, gap: Duration) -> bool {
         self.is_late = LATE < gap;
         if self.is_late {
             self.quiet_until = now + gap.min(QUIET_MAX);
-            // A gap counts for what it is: a probe that takes twice as long as the loop was away is long
-            // enough. Else a cluster in which all loops stumble would take minutes to find its dead.
+            // The gap's length limits the score: a probe period of twice the gap is enough. Otherwise a cluster whose
+            // nodes all pause briefly would take minutes to detect a dead member.
             let enough = gap.as_millis() / LATE.as_millis();
             if u128::from(self.score) < enough {
                 self.worsen(1 + gap.as_secs().min(2) as u32);
@@ -147,7 +144,7 @@ impl Health {
         self.is_late
     }
 
-    /// Foca sends something.
+    /// Tracks the probes and refutations among foca's outgoing packets.
     pub(super) fn on_sent(&mut self, now: Instant, header: &Header<Name>) {
         if self.incarnation < header.src_incarnation {
             self.worsen(1);
@@ -164,7 +161,7 @@ impl Health {
         }
     }
 
-    /// A packet for this node's present identity is taken in.
+    /// Records a received packet that is addressed to this node's current identity.
     pub(super) fn on_heard(&mut self, now: Instant, header: &Header<Name>) {
         if self.blamed.get(&header.src.address).is_some_and(|name| *name == header.src) {
             self.blamed.remove(&header.src.address);
@@ -181,13 +178,13 @@ impl Health {
         };
     }
 
-    /// This node was called down while it was alive.
+    /// Records that this node was marked down while it was alive.
     pub(super) fn on_rejoin(&mut self) {
         self.worsen(1);
         self.probe = None;
     }
 
-    /// The time of the present probe is over.
+    /// Ends the current probe period, and decides whether a failure counts.
     pub(super) fn on_probe_end(&mut self) -> Outcome {
         let Some(probe) = self.probe.take() else { return Outcome::Stands };
         if probe.answered {
@@ -210,7 +207,7 @@ impl Health {
         Outcome::Stands
     }
 
-    /// When a verdict may fall on a member that is suspected since then.
+    /// The earliest time at which a member suspected at `suspected_at` may be marked down.
     pub(super) fn verdict_at(&self, suspected_at: Instant, suspect_for: Duration) -> Instant {
         if !self.enabled {
             return suspected_at + suspect_for;
@@ -221,7 +218,7 @@ impl Health {
         (suspected_at + suspect_for * multiplier).max(self.quiet_until.min(at_last))
     }
 
-    /// Whether this round may pass verdicts at all.
+    /// Whether members may be marked down in this tick. A late tick marks none.
     pub(super) fn may_judge(&self) -> bool {
         !(self.enabled && self.is_late)
     }

@@ -8,22 +8,22 @@
 //!   take turns: a dead address gets one packet a second from all of them together (`pace` has the rates);
 //! * comparing whole lists from time to time, so that every member learns of every other, dead ones included, though
 //!   one packet does not hold the list (`compare`);
-//! * doubt of itself, when the node is late or its view of the others is bad (`health`);
+//! * longer timeouts while this node is itself slow or suspects members falsely (`health`);
 //! * dropping the suspicion timer of a member that has refuted it: foca 2.0 would force that healthy
 //!   member to rejoin.
 //!
 //! Invariant: a member ID has one entry, here and in foca; the highest generation wins, with its address, and gossip
 //! about lower ones is ignored. Every start and rejoin raises the generation, which placement does not use.
 //!
-//! What it costs and takes, measured by this module's tests (`lan`, a hundred members, 1 % loss): in calm
-//! 4.6 packets and 400 B sent by each member a second, envelope included. With a restart or a pause every 15 s and up
-//! to 5 % loss, 8 to 10 packets and 800 to 970 B. A death is noticed by all within 5 to 6 s (3 s for three members, 4 s
-//! for twenty, 30 s for twenty of `wan`), a split heals within a second.
+//! Measured by this module's tests (`lan`, 100 members, 1% loss), each member of a stable cluster sends 4.6 packets and
+//! 400 B per second, envelope included. With a restart or pause every 15 s and up to 5% loss, it sends 8 to 10 packets
+//! and 800 to 970 B. All members detect a crash within 5 to 6 s (3 s with three members, 4 s with twenty, 30 s with
+//! twenty and `wan`). A network partition heals within a second.
 //!
-//! What foca cannot do is not here. Only the accuser's clock runs on a suspicion, so a suspicion whose
-//! accuser dies is raised again by the next failing probe. A member wrongly called down cannot object,
-//! only come back under a larger generation. A process whose wall clock was set back before its restart
-//! looks like its own ghost until it is told ([`Membership::advance_generation`]).
+//! Foca's limits remain. Only the accuser runs a suspicion's timer, so if it dies, the next failed probe must raise the
+//! suspicion again. A member wrongly marked down cannot refute that, only rejoin with a higher generation. A process
+//! whose wall clock was set back before its restart is taken for an earlier generation until a peer tells it
+//! ([`Membership::advance_generation`]).
 
 pub mod cluster_id;
 mod compare;
@@ -58,11 +58,11 @@ use timers::{Timers, Waiting};
 
 /// A seed that was not heard yet counts as alive for this long after the start.
 const SEED_GRACE: Duration = Duration::from_secs(5);
-/// The list of the known is brought in line at least so often.
+/// The longest interval between updates of the known members from foca's records.
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
-/// The loop is asked to come round at least so often, so that a gap in its time shows.
+/// The longest scheduled interval between ticks, so that a pause shows as a gap.
 const ROUND_EVERY: Duration = Duration::from_millis(100);
-/// After a gap of this length the node looks around as if it had just started.
+/// After a pause of this length, the node announces itself and compares member lists as after a start.
 const LONG_GAP: Duration = Duration::from_secs(1);
 
 /// The failure detector of one node.
@@ -75,7 +75,7 @@ pub struct Membership {
     rng: StdRng,
     born: Instant,
     first_start: Generation,
-    /// What this process calls its cluster; 0 = it does not know yet.
+    /// The cluster ID; 0 if there is none yet.
     cluster: u64,
     /// The seed addresses, each with the latest generation seen there; 0 = none.
     seeds: VecMap<SocketAddr, Generation>,
@@ -86,19 +86,19 @@ pub struct Membership {
     dirty: bool,
     refresh_at: Instant,
     dial_at: Instant,
-    /// The last address dialled: the next is the one behind it.
+    /// The last address dialled, which is the round-robin cursor.
     dialled: SocketAddr,
-    /// When each was dialled last.
+    /// When each address was last dialled.
     dialled_at: VecMap<SocketAddr, Instant>,
-    /// Planted: the members take no turns.
+    /// An injected bug: this node dials absent members without taking turns with the others.
     pub(crate) dials_alone: bool,
     compare_at: Instant,
-    /// Where the next answer to a comparison begins, when not all fits.
+    /// The index at which the next answer to a comparison begins. It rotates, because the whole list may not fit.
     next_record: usize,
     restless_until: Instant,
-    /// The last round; none yet after the start.
+    /// The time of the last tick; `None` before the first.
     ticked_at: Option<Instant>,
-    /// Foca's mark on the timers of the probe that runs.
+    /// The token of foca's timers for the current probe.
     probing: foca::TimerToken,
     leaving: bool,
 }
@@ -120,7 +120,7 @@ impl Membership {
             .map(|name| (name.id, Known { name, state: MemberState::Alive, standing: Standing::Seed }));
         let pace = Pace::new(preset);
         let mut rng = StdRng::seed_from_u64(seed);
-        // Not all begin with the same seed.
+        // A random start keeps the nodes from all dialling the same seed first.
         let first = seeds.keys().nth(rng.random_range(0..seeds.len().max(1)));
         Self {
             me,
@@ -151,7 +151,7 @@ impl Membership {
         }
     }
 
-    /// Takes a packet in. `false` when it could not be used.
+    /// Handles a gossip packet. Returns `false` if it was rejected.
     pub fn handle(&mut self, now: Instant, packet: &[u8], sends: &mut Vec<(SocketAddr, Vec<u8>)>) -> bool {
         if self.leaving {
             return true;
@@ -165,18 +165,17 @@ impl Membership {
         }
     }
 
-    /// Works off what is due. Call after all waiting packets were handled: a refutation that waits
-    /// must come before the verdict.
+    /// Runs the timers that are due. Call it after handling all queued packets, so that no suspicion expires while its
+    /// refutation is queued.
     pub fn tick(&mut self, now: Instant, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         if self.leaving {
             return;
         }
-        // Whatever a start takes is no gap.
+        // The time before the first tick is startup, and does not count as a pause.
         let gap = self.ticked_at.replace(now).map_or(Duration::ZERO, |ticked_at| now.since(ticked_at));
         if self.health.on_round(now, gap) && LONG_GAP <= gap {
             self.note_unrest(now);
-            // A member that has called this node down leaves it alone, and says so only when it hears from this node.
-            // Then this node comes back.
+            // A member that has marked this node down says so only in reply to a packet. That reply triggers the rejoin.
             let members = self.foca.iter_members().map(|member| member.id().address);
             for address in members.take(pace::DIAL.1).collect::<Vec<_>>() {
                 self.announce_to(now, address, sends);
@@ -196,7 +195,7 @@ impl Membership {
         }
     }
 
-    /// When [`Membership::tick`] is due. Coming round later than that tells this node that it is late.
+    /// When [`Membership::tick`] is due. A much later call counts as a pause.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
         if self.leaving {
@@ -219,7 +218,7 @@ impl Membership {
         self.leaving = true;
     }
 
-    /// The longest round trip to a member that is there is this long: no time-out may be shorter than that allows.
+    /// Scales the timeouts to `round_trip`, the largest RTT to a live member.
     pub fn allow_for(&mut self, round_trip: Duration) {
         self.pace.allow_for(round_trip);
         self.health.expect_within(self.pace.stretched(self.pace.config().probe_rtt));
@@ -241,8 +240,8 @@ impl Membership {
         if header.dst == *self.foca.identity() {
             self.health.on_heard(now, &header);
         } else if header.dst.address == self.me && header.message != foca::Message::Announce {
-            // The sender believes in an earlier start of this node: foca would say nothing and be taken
-            // for dead. A comparison tells which start runs now.
+            // The sender addresses an earlier generation of this node. Foca would not reply, so this node would seem
+            // dead. A digest packet tells the sender the current generation.
             sends.push((
                 header.src.address,
                 compare::digest_packet(&self.myself(), &header.src, self.digest()),
@@ -265,7 +264,7 @@ impl Membership {
         if sender.id == self.foca.identity().id {
             return false;
         }
-        // It means an earlier start, or does not count here: foca's own packets settle that.
+        // Ignore a packet for another generation or from an inactive sender. Foca's own packets resolve both cases.
         if to != *self.foca.identity() || !self.believe(now, [from], sends) || !self.is_active(&sender) {
             return true;
         }
@@ -279,7 +278,7 @@ impl Membership {
         }
     }
 
-    /// Treats records like gossip, but for those about earlier starts of this node.
+    /// Merges records like gossip, except those about other generations of this node. Returns whether foca accepted them.
     fn believe(
         &mut self,
         now: Instant,
@@ -290,7 +289,7 @@ impl Membership {
         let records = records.into_iter().filter(|record| record.id().id != name.id || *record.id() == name);
         let mut runtime = FocaRuntime::default();
         let result = self.foca.apply_many(records, true, &mut runtime);
-        // Of members that are down from the beginning there is no notification.
+        // Foca sends no notification for a member whose first record is Down.
         self.dirty = true;
         self.grant(now, runtime, sends);
         result.is_ok()
@@ -328,12 +327,12 @@ impl Membership {
             | Timer::PeriodicAnnounceDown(_) => {}
         }
         let mut runtime = FocaRuntime::default();
-        // Errors tell of timers out of order after a pause; the next cycle is right again.
+        // An error means that timers fired out of order after a pause. The next probe cycle recovers.
         let _ = self.foca.handle_timer(waiting.timer, &mut runtime);
         self.grant(now, runtime, sends);
     }
 
-    /// Hands foca the answer that this node was not there to receive.
+    /// Feeds foca a synthetic ack for a probe during which this node was paused.
     fn pardon(&mut self, now: Instant, target: Name, number: u8, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let Some(member) = self.foca.iter_members().find(|member| *member.id() == target) else { return };
         let header = foca::Header {
@@ -421,7 +420,7 @@ impl Membership {
         Member::new(*self.foca.identity(), self.health.incarnation(), State::Alive)
     }
 
-    /// What foca knows, without earlier starts of this node.
+    /// Foca's member records, without earlier generations of this node.
     fn others(&self) -> impl Iterator<Item = &Member<Name>> {
         self.foca.iter_membership_state().filter(|member| member.id().id != self.foca.identity().id)
     }
@@ -433,7 +432,7 @@ impl Membership {
 
 #[cfg(test)]
 impl Membership {
-    /// Switches the doubt of itself off, for comparison.
+    /// Disables the local health multiplier, for comparison with plain SWIM.
     fn doubt_nothing(&mut self) {
         self.health.disable();
     }

@@ -1,6 +1,6 @@
 //! A SWIM identity and its wire encoding. The generation's top bits flag an optional site and an optional ID.
 //!
-//! Invariant: an identity without a site, whose ID derives from its address, keeps its original encoding. Release `5895255`
+//! Invariant: an identity without a site, whose ID derives from its address, keeps its original encoding. Early 0.1.0
 //! cannot decode one with another ID.
 
 use crate::ids::{Generation, MemberId, Site};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::net::SocketAddr;
 
-/// Generations are milliseconds since the epoch; none has these bits.
+/// Flags in the encoded generation. Generations are milliseconds since the epoch, so none has these bits.
 const HAS_SITE: u64 = 1 << 63;
 const HAS_ID: u64 = 1 << 62;
 const FLAGS: u64 = HAS_SITE | HAS_ID;

@@ -11,38 +11,37 @@ use crate::time::Duration;
 use foca::PeriodicParams;
 use std::num::{NonZeroU8, NonZeroUsize};
 
-/// Largest datagram that gossip sends: no path splits it.
+/// The largest gossip datagram, small enough to avoid IP fragmentation.
 pub(super) const DATAGRAM_BYTES_MAX: usize = JOINED_BYTES_MAX;
-/// Largest packet, the byte that tells its kind included.
+/// The largest gossip payload, including its kind byte.
 pub(super) const PACKET_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - ENVELOPE_BYTES - ClusterTag::BYTES;
 /// Largest packet that foca makes.
 const FOCA_BYTES_MAX: usize = PACKET_BYTES_MAX - 1;
 
-/// For this long after a start, a gap, a rejoin or while it is alone, a node is *settling*: it dials
-/// and compares at the quick rate.
+/// How long a node compares member lists at the [`COMPARE_QUICK`] interval after a start, pause, rejoin or new member.
 pub(super) const RESTLESS_FOR: Duration = Duration::from_secs(10);
-/// How often, and how many at a time, a node dials addresses that are not active members, for ever.
+/// (interval, addresses per round) for dialling addresses without an active member. Dialling never stops.
 pub(super) const DIAL: (Duration, usize) = (Duration::from_millis(500), 3);
-/// An address is dialled so often by all members together: by now it may belong to a process that is no member.
+/// The interval at which the cluster as a whole dials one absent address, which may belong to an unrelated process by now.
 pub(super) const DIAL_ONE_EVERY: Duration = Duration::from_secs(1);
-/// How often a settling node compares its list with another member's.
+/// The interval between member list comparisons during [`RESTLESS_FOR`], or while the node is alone.
 pub(super) const COMPARE_QUICK: Duration = Duration::from_secs(1);
-/// The same for a settled node.
+/// The interval between member list comparisons in a stable cluster.
 pub(super) const COMPARE_SLOW: Duration = Duration::from_secs(10);
-/// Most packets that answer one comparison: some 600 members. A longer list goes in turns.
+/// The most packets in the answer to one comparison: about 600 members. A longer list takes several comparisons.
 pub(super) const COMPARE_PACKETS_MAX: usize = 8;
 
-/// The longest round trip, in milliseconds, that the time-outs of `lan` are made for. Half as much is left of the time
-/// for a direct answer, and an indirect one finds room in the rest of the period.
+/// The largest RTT that the `lan` timeouts allow for. The direct probe's timeout is 1.5 times this, and an indirect
+/// probe fits into the rest of the period.
 const ROUND_TRIP_MS: u32 = 100;
-/// By how much longer ways may stretch the time-outs of a preset: up to a round trip of 600 ms with `lan`.
+/// The limit on scaling a preset's timeouts to the RTT. With `lan` it is reached at an RTT of 600 ms.
 const STRETCH_PERCENT_MAX: u32 = 600;
 
-/// Time-outs of one node.
+/// The SWIM timeouts of one node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
     slower: u32,
-    /// Hundred, or more because a member is far away.
+    /// The scale of the timeouts: 100, or more if a member's RTT exceeds what the preset allows for.
     stretch_percent: u32,
 }
 
@@ -55,20 +54,20 @@ impl Pace {
         Self { slower, stretch_percent: 100 }
     }
 
-    /// Makes room for answers that take this long.
+    /// Scales the timeouts to this RTT.
     pub(super) fn allow_for(&mut self, round_trip: Duration) {
         let millis = u32::try_from(round_trip.as_millis()).unwrap_or(u32::MAX);
         let percent = millis.saturating_mul(100) / (ROUND_TRIP_MS * self.slower);
         self.stretch_percent = percent.clamp(100, STRETCH_PERCENT_MAX);
     }
 
-    /// A time-out of the preset, with that room.
+    /// A timeout of the preset, scaled to the RTT.
     pub(super) fn stretched(self, time_out: Duration) -> Duration {
         time_out * self.stretch_percent / 100
     }
 
-    /// How long a suspicion must stand in a cluster of this size: longer for more members, in steps
-    /// that no rounding can move, because news of it and of its refutation take longer.
+    /// The suspicion timeout. It grows with the cluster, because a suspicion and its refutation take longer to spread.
+    /// Fixed steps keep it independent of floating-point rounding.
     pub(super) fn suspect_for(self, members: usize) -> Duration {
         let suspect = Duration::from_millis(match members {
             0..=10 => 2_000,
@@ -79,9 +78,9 @@ impl Pace {
         self.stretched(suspect * self.slower)
     }
 
-    /// What foca is told. It dials no address of its own accord: see [`super::Membership`]'s `dial`. Dead
-    /// members are never forgotten. An address has one entry, whatever its generations, so memory is
-    /// bounded by the number of addresses. Forgetting on one node only would bring ghosts back.
+    /// Foca's configuration. Its periodic announcements are off, because [`super::Membership`] dials by itself. Dead
+    /// members are never removed, because gossip from other nodes would bring them back. A member ID has one entry for
+    /// all its generations, so the number of IDs bounds the memory.
     pub(super) fn config(self) -> foca::Config {
         let size = |number: usize| NonZeroUsize::new(number).expect("a constant that is not zero");
         let gossip_every = Duration::from_millis(100) * self.slower;

@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 
 const FORGOTTEN: Incarnation = Incarnation::MAX;
 const LEFT: Incarnation = Incarnation::MAX - 1;
-/// The members that stay listed after they have left. Earlier ones are retired.
+/// The most members that stay listed after they have left. Earlier ones are retired.
 pub const LEFT_LISTED_MAX: usize = 16;
 /// A known member is listed for at least this long after it has left, because the `leave` command looks for it.
 pub const LEFT_LISTED_FOR: Duration = Duration::from_secs(60);
@@ -108,7 +108,7 @@ impl Membership {
         seeds < 2 * reached
     }
 
-    /// The number of seed addresses at which a member was seen, and of all. Both include this node.
+    /// (seed addresses at which a member was seen, all seed addresses). Both counts include this node.
     #[must_use]
     pub fn reached_seeds(&self) -> (usize, usize) {
         (1 + self.seeds.values().filter(|generation| **generation != 0).count(), 1 + self.seeds.len())

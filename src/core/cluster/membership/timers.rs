@@ -5,19 +5,19 @@ use crate::time::Instant;
 use foca::Timer;
 use std::collections::BTreeMap;
 
-/// A timer that waits.
+/// A pending foca timer.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) timer: Timer<Name>,
-    /// When foca asked for it.
+    /// When foca scheduled the timer.
     pub(super) asked_at: Instant,
 }
 
-/// All that wait. Their number is bounded by what foca keeps running: a handful of periodic tasks and
-/// one verdict for each probe that failed within the suspicion time.
+/// The pending timers: at most a few periodic tasks, and one suspicion timer for each probe that failed within the
+/// suspicion timeout.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    /// By deadline, foca's own order, and age.
+    /// Keyed by (deadline, [`order_of`] the timer's kind, insertion number).
     queue: BTreeMap<(Instant, u8, u64), Waiting>,
     made: u64,
 }
@@ -28,7 +28,7 @@ impl Timers {
         self.queue.insert((at, order_of(&waiting.timer), self.made), waiting);
     }
 
-    /// When the first is due.
+    /// The earliest deadline; [`Instant::FAR`] if no timer is pending.
     pub(super) fn next_deadline(&self) -> Instant {
         self.queue.first_key_value().map_or(Instant::FAR, |(key, _)| key.0)
     }
@@ -43,7 +43,7 @@ impl Timers {
     }
 }
 
-/// Foca orders timers of one moment by kind.
+/// The rank that foca requires among timers with the same deadline.
 fn order_of(timer: &Timer<Name>) -> u8 {
     match timer {
         Timer::SendIndirectProbe { .. } => 0,

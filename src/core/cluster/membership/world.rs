@@ -1,9 +1,8 @@
 //! A discrete-event simulation of membership alone. Invariant: the seed determines the run.
 //!
-//! Packets are lost, delayed and cut off. A host runs its loop like the controller does: all waiting
-//! packets, then the tick if it is due. A host that is starved runs it late, and loses its core between
-//! reading and ticking as well. Like the control plane, a loop that was away for longer than the fence
-//! allows drops what waited.
+//! The network loses and delays packets, and can be partitioned. Each host's loop mirrors the controller's: it reads
+//! all queued packets, then ticks if that is due. A host that is starved of CPU runs late, and also pauses between
+//! reading and ticking. Like the control plane, it drops its queued packets after a pause beyond the fence timeout.
 
 use super::{Known, MemberState, Membership, Name};
 use crate::config::GossipPreset;
@@ -22,15 +21,15 @@ const FENCE_AFTER: Duration = Duration::from_millis(300);
 /// The virtual moment at which every run begins.
 pub(super) const BEGIN: Instant = Instant::from_nanos(1_790_000_000_000_000_000);
 
-/// How a host is short of time.
+/// A host's pattern of CPU starvation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Starved {
     No,
-    /// For spells of 10 to 30 s, with 10 to 20 s in between, its loop comes round only every 0.5 to 2 s.
+    /// For periods of 10 to 30 s, with 10 to 20 s in between, the host's loop runs only every 0.5 to 2 s.
     Slow,
-    /// It loses its core for 1 to 3 s, every 1 to 4 s.
+    /// The host pauses for 1 to 3 s, with 1 to 4 s in between.
     Stalls,
-    /// It loses its core for 300 to 500 ms, every 0.5 to 1.5 s.
+    /// The host pauses for 300 to 500 ms, with 0.5 to 1.5 s in between.
     Stumbles,
 }
 
@@ -40,7 +39,7 @@ enum Event {
         to: usize,
         bytes: Vec<u8>,
     },
-    /// The loop comes round, if no other moment was set meanwhile.
+    /// Runs a host's loop, unless it was rescheduled since and `stamp` is outdated.
     Run {
         host: usize,
         stamp: u64,
@@ -80,11 +79,11 @@ pub(super) struct Host {
     inbox: Vec<(Instant, Vec<u8>)>,
     stamp: u64,
     run_at: Instant,
-    /// It has no core until then.
+    /// The host is paused until this time.
     away_until: Instant,
     stall_at: Instant,
     spell: (Instant, Instant),
-    /// It has read, and has yet to tick.
+    /// Whether the loop has read its packets, and has yet to tick.
     has_read: bool,
     ticked_at: Instant,
     seen: VecMap<MemberId, Known>,
@@ -93,7 +92,7 @@ pub(super) struct Host {
     pub(super) bytes_sent: u64,
 }
 
-/// A host called another one down that was running.
+/// A false positive: the running host `subject` was marked down.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FalseDown {
     pub(super) at: Instant,
@@ -109,12 +108,12 @@ pub(super) struct World {
     numbers: u64,
     preset: GossipPreset,
     pub(super) lifeguard: bool,
-    /// Of a million packets.
+    /// Lost packets per million.
     pub(super) loss: u32,
-    /// Of a million packets, those that come a second time, 1 to 3 s later.
+    /// Duplicated packets per million. The duplicate arrives 1 to 3 s later.
     pub(super) copies: u32,
     pub(super) delay: (Duration, Duration),
-    /// Hosts below and from this index do not hear each other.
+    /// A network partition between the hosts below this index and the rest.
     pub(super) cut_at: Option<usize>,
     pub(super) false_downs: Vec<FalseDown>,
     pub(super) bytes_max: usize,
@@ -129,7 +128,7 @@ pub(super) fn ms(millis: u64) -> Duration {
 }
 
 impl World {
-    /// So many hosts, none of which runs.
+    /// Creates a network of `hosts` hosts, with no process started yet.
     pub(super) fn new(seed: u64, hosts: usize, preset: GossipPreset) -> Self {
         let host = |index| Host {
             address: address_of(index),
@@ -170,7 +169,7 @@ impl World {
         Duration::from_nanos(self.rng.random_range(min.as_nanos() as u64..=max.as_nanos() as u64))
     }
 
-    /// Starts a process, under a new generation; what waited for an old one is lost.
+    /// Starts a process with a new generation, and drops the packets queued for the previous one.
     pub(super) fn start(&mut self, host: usize, seeds: &[SocketAddr]) {
         let seed = self.rng.random();
         let me = &mut self.hosts[host];
@@ -195,7 +194,7 @@ impl World {
         self.run_host_at(host, self.now);
     }
 
-    /// Starts all, each knowing all, within a second.
+    /// Starts all hosts within a second, each with all addresses as seeds.
     pub(super) fn start_all(&mut self) {
         let all: Vec<SocketAddr> = self.hosts.iter().map(|host| host.address).collect();
         for host in 0..self.hosts.len() {
@@ -211,7 +210,7 @@ impl World {
         self.hosts[host].run_at = Instant::FAR;
     }
 
-    /// The host loses its core for so long; the process does not know.
+    /// Pauses a host for `time`, without telling its process.
     pub(super) fn pause(&mut self, host: usize, time: Duration) {
         self.hosts[host].away_until = self.now + time;
         self.run_host_at(host, self.now + time);
@@ -231,7 +230,7 @@ impl World {
         self.now = until;
     }
 
-    /// Runs until something holds, at most for so long; returns how long it took.
+    /// Runs until `holds` is true, and returns how long that took; `None` if `limit` passes first.
     pub(super) fn run_until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration> {
         let begin = self.now;
         while self.now.since(begin) < limit {
@@ -261,7 +260,7 @@ impl World {
         (0..self.hosts.len()).all(|viewer| self.sees_right(viewer, 0..self.hosts.len()))
     }
 
-    /// Alive as seen by this host, itself included.
+    /// The number of members that `viewer` considers alive, itself included.
     pub(super) fn count(&self, viewer: usize) -> usize {
         let known = self.hosts[viewer].process.as_ref().map(Membership::known);
         1 + known.map_or(0, |known| known.values().filter(|known| known.state == MemberState::Alive).count())
@@ -307,7 +306,7 @@ impl World {
         self.tick(host);
     }
 
-    /// For how long a host that is short of time is away now, in between reading and ticking.
+    /// The length of the pause, if any, that a starved host now takes between reading and ticking.
     fn stall(&mut self, host: usize) -> Option<Duration> {
         match self.hosts[host].starved {
             Starved::No => None,
@@ -358,7 +357,7 @@ impl World {
         me.run_at = Instant::FAR;
         let Some(process) = &mut me.process else { return };
         let mut sends = Vec::new();
-        // The control plane comes round every 50 ms.
+        // The control plane ticks every 50 ms.
         let beat = ms(50);
         if process.next_deadline() <= now || me.ticked_at + beat <= now {
             me.ticked_at = now;
