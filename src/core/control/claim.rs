@@ -28,7 +28,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The interval between rounds of requests, and the most addresses asked in one.
 pub const ASK_EVERY: Duration = Duration::from_millis(50);
 pub(super) const ASKS_PER_ROUND_MAX: usize = 32;
-/// How long an address may be silent, with `gossip=lan` and `wan`.
+/// How long a claim waits for answers, with `gossip=lan` and with `gossip=wan`.
 const TIMEOUT: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(1_500)];
 
 /// Why a process must not start.

@@ -22,7 +22,7 @@ const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct Heartbeat {
     cluster_config: ClusterConfig,
-    /// The last one sent.
+    /// The last heartbeat sent.
     greeting: Greeting,
     recalled: Vec<SocketAddr>,
     /// The recalled members and the seeds.

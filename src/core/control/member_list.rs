@@ -17,17 +17,17 @@ use crate::sorted::{CompactSort, VecMap, VecSet};
 use crate::time::Instant;
 use std::cmp::Reverse;
 
-/// Tombstones that are persisted, the newest first. Gossip keeps the others until all members stop at once.
+/// The most member tombstones persisted, the newest first. Gossip keeps the others until all members stop at once.
 pub(super) const FORGOTTEN_MAX: usize = 256;
-/// The same for former members, the dead ones first. They take about 15 KiB of the log entry with IPv4 addresses.
+/// The most former members persisted, the dead ones first. They take about 15 KiB of the log entry with IPv4 addresses.
 pub(super) const FORMER_MAX: usize = 1_024;
 
 /// What the previous process knew of the dead members outside its layout.
 #[derive(Debug, Default)]
 pub(super) struct RecalledDead {
-    /// The records that wait for the join.
+    /// The dead members to add to gossip once this node has joined.
     pending: Vec<(Name, Departure)>,
-    /// The last generation of those whose data was re-replicated; 0 if it is unknown.
+    /// The last generation of each member whose data was re-replicated; 0 if it is unknown.
     replaced: VecMap<MemberId, Generation>,
 }
 
@@ -121,7 +121,7 @@ impl Control {
         let (contacts, time) = (self.node.metadata.persisted().departed, self.node.clock().time_at(now));
         let names = std::mem::take(&mut self.dead.pending).into_iter().map(|(name, _)| name);
         let down_since = |id: MemberId| match contacts.get(&id) {
-            // One that the running cluster still places must not time out here before it does there.
+            // A member that the running cluster still places must not time out here before it does there.
             Some(at) if Instant::ZERO < *at && !self.layouts.current().ids().contains(&id) => {
                 now - time.since(*at)
             }

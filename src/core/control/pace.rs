@@ -11,18 +11,18 @@ use crate::time::{Duration, Instant};
 
 /// The interval of light ticks. Gossip wakes the controller as often.
 const LIGHT_EVERY: Duration = Duration::from_millis(100);
-/// The interval of full ticks per member, and while there is nothing to do.
+/// The interval of full ticks grows by this much per member. It is at least `CALM_EVERY` while there is nothing to do.
 const FULL_EVERY_PER_MEMBER: Duration = Duration::from_millis(2);
 const CALM_EVERY: Duration = Duration::from_millis(500);
-/// Each such amount of average scheduling delay adds one interval.
+/// The slowdown factor of periodic work rises by one for each multiple of this in the average scheduling delay.
 const DELAY_STEP: Duration = Duration::from_millis(15);
-/// A longer delay counts as this, so that one pause does not look like lasting starvation.
+/// The cap on one sample of scheduling delay, so that one pause does not look like lasting CPU starvation.
 const DELAY_MAX: Duration = Duration::from_millis(240);
 
 /// The schedule of one controller.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// The members of a large cluster; 0 in a small one, where every tick is full.
+    /// The member count of a large cluster; 0 in a small one, where every tick is full.
     pub(super) members: u32,
     /// The last full tick found nothing to do, and nothing has changed since.
     pub(super) is_calm: bool,
@@ -43,12 +43,13 @@ impl Pace {
         if self.is_calm { every.max(CALM_EVERY) } else { every }
     }
 
-    /// A node that has lost the majority looks for it in every tick.
+    /// When the next tick is due. A node that has lost the majority ticks at the highest rate, to detect the heal.
     pub(super) fn next_tick_at(&self, is_connected: bool) -> Instant {
         self.ticked_at + if is_connected { self.full_every().min(LIGHT_EVERY) } else { TICK_EVERY }
     }
 
-    /// Begins a tick if one is due. A gossip timer that comes a little early saves it its own wakeup.
+    /// Begins a tick if one is due, and returns whether it did. A tick may run a little early, to share a gossip
+    /// timer's wakeup.
     pub(super) fn begin_tick(&mut self, now: Instant, is_connected: bool) -> bool {
         let due = self.next_tick_at(is_connected);
         let is_due = (self.ticked_at + TICK_EVERY).max(due - TICK_EVERY / 2) <= now;

@@ -16,7 +16,7 @@ use crate::peer::greeting::{Greeting, IdReport};
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 
-/// A loser with members exits on this many notices.
+/// A losing twin that is in contact with members exits after this many notices.
 pub(super) const NOTICES_MAX: u32 = 15;
 /// Notices that follow each other faster count as one.
 pub(super) const NOTICE_INTERVAL_MIN: Duration = Duration::from_secs(1);
