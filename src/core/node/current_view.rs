@@ -18,7 +18,7 @@ pub struct CurrentView {
     published: ArcSwap<ClusterView>,
     base_timeout: Duration,
     local_delay: LocalDelay,
-    /// In nanoseconds.
+    /// The time of the last periodic maintenance, in nanoseconds.
     ticked_at: AtomicU64,
 }
 
@@ -42,7 +42,7 @@ impl CurrentView {
         self.published.load_full()
     }
 
-    /// Only the controller may call this.
+    /// Replaces the view, and marks the old one as superseded. Only the controller may call this.
     pub(crate) fn publish(&self, view: ClusterView) {
         self.published.swap(Arc::new(view)).supersede();
     }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_client::wire::cluster::ClusterTag;
 
-/// Tombstones wait for a member that is down and may come back with what was removed, for so many times `hint-keep-s`.
+/// How long tombstone GC waits for an absent member, in multiples of `hint-keep-s`. It may return with deleted values.
 const HINT_KEEPS: u32 = 24;
 
 /// The layouts that a member uses, the current one first.
@@ -119,7 +119,8 @@ impl Metadata {
         self.shared.cluster_tags.current()
     }
 
-    /// A node that has never joined has no state to add the floors to; its join persists them.
+    /// Persists the state with the current eviction floors. A node that has never joined has no state yet; its join
+    /// persists them.
     pub(super) fn persist_scope(&self) {
         let persisted = self.persisted.lock();
         if persisted.cluster != 0 {
@@ -135,12 +136,13 @@ impl Metadata {
         self.strict.iter().for_each(|strict| strict.persist());
     }
 
-    /// A member that is away for longer has forgotten removals that it has not heard of.
+    /// How long tombstone GC waits for an absent member. After a longer absence, tombstones that it has missed may be gone.
     pub(crate) fn absence_max(&self) -> Duration {
         self.hint_keep * HINT_KEEPS
     }
 
-    /// The cluster time of the last frame from a member. One that sent none to this process was there with the previous one.
+    /// Converts the time of a member's last frame to cluster time. A member that this process has never heard counts as
+    /// present until the end of the restored log.
     pub(super) fn last_contact(&self, heard_at: Instant) -> Instant {
         if heard_at == Instant::ZERO { self.states.restored_until() } else { self.clock.time_at(heard_at) }
     }
@@ -178,7 +180,7 @@ impl Metadata {
     }
 }
 
-/// Whether a member takes part with all that it is to hold.
+/// Whether a member is alive and, by a current status, has synced all its partitions.
 pub(super) fn is_back(member: &Member) -> bool {
     member.state == MemberState::Alive && member.peer.member_status().full && member.peer.has_recent_status()
 }

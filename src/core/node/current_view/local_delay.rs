@@ -14,7 +14,7 @@ const LOCAL_DELAY_MAX: Duration = Duration::from_secs(5);
 pub(super) struct LocalDelay {
     highest: AtomicU64,
     at: AtomicU64,
-    /// An injected bug.
+    /// The injected bug `pauses_count_as_queueing`, which disables [`LOCAL_DELAY_MAX`].
     pub(super) is_unlimited: AtomicBool,
 }
 

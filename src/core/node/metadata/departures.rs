@@ -13,7 +13,7 @@ use crate::time::Instant;
 const NAMED_MAX: usize = 32;
 
 impl Metadata {
-    /// Sends them to a member that compares its copies, until it has its place in the layout.
+    /// Sends the list of absent members to a member that compares its copies, until it has synced and the layout is settled.
     pub(in crate::node) fn report_departures(&self, turn: &mut Turn<'_>, to: u16) {
         let peer = &turn.view.member(to).peer;
         if (peer.member_status().full && turn.view.is_settled()) || !self.link.speaks(peer, HANDOVERS_SINCE) {
@@ -39,7 +39,8 @@ impl Metadata {
         self.persisted.lock().departed.retain(|id, _| !is_selected(*id));
     }
 
-    /// Handles [`Notice::Absent`]. The next change of the persisted state stores them.
+    /// Handles [`Notice::Absent`], whose pairs are (member ID, last contact). The next change of the persisted state
+    /// stores them.
     pub(in crate::node) fn on_departures(&self, turn: &Turn<'_>, absent: &[(u64, u64)]) {
         let mut persisted = self.persisted.lock();
         for &(id, contact) in absent.iter().take(NAMED_MAX) {

@@ -21,7 +21,8 @@ pub fn has_other_copies(config: &Config, seeds: &[SocketAddr], stored: &Persiste
 }
 
 impl Metadata {
-    /// Call it after the replay of a salvaged log, and before the wipeout floor is restored.
+    /// Starts the repair of a salvaged log from other replicas. Call it after the replay, and before the wipeout floor
+    /// is restored.
     pub(in crate::node) fn begin_healing(
         &self,
         period: Range<u64>,

@@ -1,4 +1,4 @@
-//! What makes a process a certain member, and what its data directory remembers of that.
+//! A node's persisted identity and member list, and the `forget` command.
 //!
 //! Invariant: the ID is fixed before the node is built ([`crate::control::claim`]) and never changes while it runs.
 //!
@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use violet_client::members::operations::forget::{DONE, NOT_YET, UNKNOWN};
 
-/// The persisted form. It is encoded with `postcard`.
+/// A node's identity and member list as stored in its log. It is encoded with `postcard`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredIdentity {
     /// This member, with generation 0.
@@ -42,7 +42,7 @@ pub struct StoredIdentity {
 pub enum Departure {
     /// It was removed from the layout, and its data is being re-replicated.
     Removed,
-    /// That is complete, so no start waits for it. Tombstones still do.
+    /// Its data has been re-replicated, so no start waits for it. Tombstone GC still does.
     Replaced,
     /// It has completed a planned leave. The name is that of its tombstone.
     Left,

@@ -24,7 +24,7 @@ use crate::sorted::{CompactSort, VecMap};
 use crate::time::Instant;
 use serde::{Deserialize, Serialize};
 
-/// Absent members that are remembered, so that the state fits into a log entry. The longest absent are dropped first.
+/// The most absent members remembered, so that the state fits into a log entry. The longest absent are dropped first.
 const DEPARTED_MAX: usize = 4_096;
 /// The frame version of the first release that stores [`StoredIdentity::former`].
 pub(crate) const FORMER_MEMBERS_SINCE: u8 = 10;
@@ -42,7 +42,7 @@ pub struct PersistedState {
     pub replaced: u8,
     /// Members that held data, the layout in force first ([`MemberLists`]).
     pub lists: Vec<u8>,
-    /// Addresses of the live members, one per line, for release `5895255`.
+    /// Addresses of the live members, one per line, for early 0.1.0.
     pub addresses: String,
     /// Absent members, and the last contact with each; zero if there was none.
     pub departed: VecMap<MemberId, Instant>,
@@ -50,19 +50,20 @@ pub struct PersistedState {
     pub swept: u64,
     /// Partitions that were not in sync.
     pub(in crate::node) incomplete: PartitionSet,
-    /// `None` in a log of release `5895255`.
+    /// `None` in a log of early 0.1.0.
     pub extension: Option<Extension>,
     /// Encoded after the extension; `None` in older logs.
     pub identity: Option<StoredIdentity>,
     /// The floors when the entry was written, encoded after the identity; empty in older logs. Only replay sets them.
     pub(in crate::node) floors: Floors,
-    /// The same for the delayed flush, which follows the floors.
+    /// The delayed flush when the entry was written, encoded after the floors. Only replay sets it.
     pub(in crate::node) flush_schedule: FlushSchedule,
-    /// The same for the marks, which follow that. `None` in a log of release `7f48d71` or earlier.
+    /// The periods with unreplicated writes, encoded after the delayed flush. Only replay sets them. `None` in a log of
+    /// 0.2.0 or earlier.
     pub(in crate::node) unreplicated: Option<Unreplicated>,
     /// When the first process after [`Self::synced_until`] started.
     pub(super) resumed_at: u64,
-    /// Encoded after that. `None` if release `f78e63c` or an earlier one wrote the entry.
+    /// The incomplete copies, encoded after `resumed_at`. `None` if 0.3.0 or an earlier release wrote the entry.
     pub(super) gaps: Option<Gaps>,
     /// What `departed` had for the members that are back. It is not stored.
     pub(in crate::node) returned: VecMap<MemberId, Instant>,
@@ -72,18 +73,18 @@ pub struct PersistedState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Gaps {
     partitions: PartitionSet,
-    /// The last wipeout that they account for.
+    /// The time of the last wipeout that `partitions` accounts for.
     wiped_at: u64,
 }
 
-/// State that release `5895255` does not know. It is encoded with `postcard`: fields can only be appended.
+/// State that early 0.1.0 does not know. It is encoded with `postcard`: fields can only be appended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extension {
     /// [`Metadata::replicas_change`].
     pub replicas_change: u64,
     /// The replica count in the frame key; 0 if unknown.
     pub founding_count: usize,
-    /// Set from a restart until the node is in sync again: when it last was.
+    /// When the node was last in sync. Set only from a restart until it is in sync again.
     pub(in crate::node) synced_until: Option<u64>,
     /// The newest tombstone known to have been collected in the cluster.
     pub(in crate::node) purged_until: u64,
@@ -327,7 +328,7 @@ impl Metadata {
     }
 
     fn note_departures(&self, now: Instant, view: &ClusterView, persisted: &mut PersistedState) {
-        // Most are not in the view any more.
+        // Most forgotten members are no longer in the view, so the loop over it would miss them.
         for name in persisted.forgotten().collect::<Vec<_>>() {
             if !inject!(self.replica, forgotten_members_hold_gc) {
                 persisted.departed.remove(&name.id);

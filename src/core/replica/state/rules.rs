@@ -1,4 +1,4 @@
-//! The questions that the request path asks the state machine.
+//! The rules by which a replica's state allows a read, a write's coordination, or skipping a late holder.
 
 use super::{Network, ReplicaStates, SyncReason};
 use crate::clock::HybridClock;
@@ -68,13 +68,13 @@ impl ReplicaState {
 /// The front end that reads.
 #[derive(Clone, Copy, Debug)]
 pub enum Reader {
-    /// This node's, which has the same view.
+    /// This node's front end, which has the same view.
     Local,
-    /// That of a member.
+    /// Another member's front end.
     Peer {
         /// Index into the view.
         member: u16,
-        /// In its view this node is a replica.
+        /// Whether this node is a replica in the reader's view.
         as_replica: bool,
     },
 }
@@ -176,7 +176,7 @@ impl Rules {
         }
     }
 
-    /// Whether what this node has under a key, or its absence, is an answer to a read.
+    /// Whether this node may answer a read of the key from its own copy, with a record or with a miss.
     #[inline(always)]
     #[must_use]
     pub fn may_read(&self, turn: &Turn<'_>, partition: u16, key: &Key, reader: Reader) -> bool {
