@@ -25,11 +25,11 @@ use violet_cli_support::usage::WRONG_USAGE;
 
 /// Longest sleep of the controller.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// Most batches read before deadlines get their turn, so that a flood cannot stop the clock.
+/// The most gossip batches read per round, so that a flood cannot starve the timers.
 const BATCHES_A_ROUND_MAX: usize = 512;
 /// Slots of the gossip batch. Gossip is rare, and each slot can take 64 KiB.
 pub(crate) const BATCH_SLOTS: usize = 4;
-/// Frames on their way from the listener to the controller when the lane is shared.
+/// The capacity of the gossip queue from the listener to the controller, used when the lane is shared.
 const FRAMES_PASSED_ON_MAX: usize = 256;
 /// Shortest time between two ticks, so that a deadline that stays due cannot turn into a busy loop.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
@@ -38,10 +38,10 @@ const GOSSIP: Token = Token(0);
 /// The token of the waker.
 pub(crate) const WAKER: Token = Token(1);
 
-/// What others ask of the controller.
+/// A command from another thread to the controller.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Leave the cluster; told when that is done.
+    /// Shut down gracefully, and signal the channel when that is complete.
     Leave(flume::Sender<()>),
     /// The seed list resolves to these addresses; it is complete unless a name has failed.
     Seeds { addresses: Vec<SocketAddr>, is_complete: bool },
@@ -57,7 +57,7 @@ pub(crate) struct PassedOn {
     bytes: Box<[u8]>,
 }
 
-/// The listener's way to the controller.
+/// The sending end of the gossip queue from the listener to the controller.
 #[derive(Clone, Debug)]
 pub(crate) struct GossipInlet {
     frames: flume::Sender<PassedOn>,
@@ -65,7 +65,7 @@ pub(crate) struct GossipInlet {
 }
 
 impl GossipInlet {
-    /// A way, and its end at the controller.
+    /// Creates the queue, and returns its sending and receiving ends.
     pub(crate) fn new(waker: Arc<Waker>) -> (Self, flume::Receiver<PassedOn>) {
         let (frames, end) = flume::bounded(FRAMES_PASSED_ON_MAX);
         (Self { frames, waker }, end)
@@ -95,10 +95,10 @@ pub(crate) struct Controller {
     pub(crate) passed_on: flume::Receiver<PassedOn>,
     pub(crate) commands: flume::Receiver<Command>,
     pub(crate) bulk: BulkLine,
-    /// Bulk requests that could not even be handed over; their outcome is still to be told.
+    /// The tickets of bulk requests that could not be queued. The next round reports them as failed.
     pub(crate) bulk_refused: Vec<u64>,
     pub(crate) batch: Batch,
-    /// Where frames go that the kernel has packed behind gossip of the same member.
+    /// The queue for other frames that the kernel has coalesced with gossip from the same member.
     pub(crate) inlet: Arc<JobChannel>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) runner: Runner,
@@ -106,7 +106,7 @@ pub(crate) struct Controller {
     pub(crate) copy_pool: Arc<super::copy_pool::CopyPool>,
     pub(crate) slow_start: super::slow_start::SlowStartWatch,
     pub(crate) purger: crate::allocator::Purger,
-    /// Otherwise only this thread ends after a planned leave.
+    /// Whether the process exits after a planned leave. Otherwise only this thread ends.
     pub(crate) exits_after_leave: bool,
 }
 
@@ -121,7 +121,7 @@ impl Controller {
         }
         let mut events = Events::with_capacity(16);
         let mut leaving: Option<flume::Sender<()>> = None;
-        // Set until a batch came short: the poll tells only once.
+        // The poll is edge-triggered, so this stays set until the socket is drained.
         let mut lane_is_ready = true;
         loop {
             self.sleep(&mut events, lane_is_ready)?;
@@ -169,7 +169,7 @@ impl Controller {
         self.control.next_deadline().max(self.ticked_at + TICK_INTERVAL_MIN)
     }
 
-    /// Reads what waits in the lane; returns whether more may be waiting.
+    /// Handles the datagrams queued on the gossip socket. Returns whether more may be queued.
     fn read_lane(&mut self) -> bool {
         let Some(lane) = &mut self.lane else { return false };
         let Self { control, batch, inlet, runner, .. } = self;
@@ -208,7 +208,7 @@ impl Controller {
         self.runner.flush();
     }
 
-    /// Tells what became of bulk requests.
+    /// Passes the results of bulk requests to the control plane.
     fn read_bulk(&mut self) {
         let outcomes = self.bulk.outcomes();
         let refused = self.bulk_refused.drain(..).map(|ticket| (ticket, None));
@@ -216,14 +216,14 @@ impl Controller {
             refused.chain(outcomes.iter().map(|it| (it.ticket, it.response.as_deref()))).collect();
         if !results.is_empty() {
             self.control.on_bulk(self.runner.clock.now(), &results, &mut self.runner.outbox);
-            // The next pages travel during the tick.
+            // Request the next pages now, so that their transfer overlaps with the tick.
             self.hand_over_asks();
         }
         self.runner.flush();
     }
 
-    /// Passes on what the control plane has asked in this round. What finds no place fails; that is told
-    /// in the next round, so that asking again at once cannot turn into a busy loop.
+    /// Queues this round's bulk requests. One that does not fit fails in the next round, so that an immediate retry
+    /// cannot turn into a busy loop.
     fn hand_over_asks(&mut self) {
         for ask in self.runner.outbox.bulk_asks() {
             if let Err(ask) = self.bulk.ask(ask) {

@@ -5,15 +5,15 @@ use parking_lot::Mutex;
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use violet_core::replica::parallel::{CopyThreads, Job};
 
-/// The controller gets at most this many pages at a time.
+/// The most threads in the pool. The controller gets no more pages than this at a time.
 const THREADS_MAX: usize = 16;
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
-/// Only the controller uses it.
+/// A thread pool that starts on demand and stops when idle. Only the controller uses it.
 #[derive(Debug)]
 pub(crate) struct CopyPool {
     threads: usize,
-    /// With the first tick after its last use.
+    /// The running pool, and the time of the first tick after its last use.
     running: Mutex<Option<(ThreadPool, Option<Instant>)>>,
 }
 

@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// Starts the thread, if there is a list. It ends by itself when the sender that is returned is gone.
+/// Starts the lookup thread, if there is a seed list. The thread ends when the returned sender is dropped.
 ///
 /// # Errors
 /// The system refuses a thread.

@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::time::{Duration, Instant};
 
 const SYSCTL: &str = "/proc/sys/net/ipv4/tcp_slow_start_after_idle";
-/// A change applies to open connections, so the advice must end without a restart.
+/// How often the sysctl is reread. A change applies to open connections, so the advice must end without a restart.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
 /// Reads the sysctl periodically.

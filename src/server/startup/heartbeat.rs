@@ -12,7 +12,8 @@ use crate::time::{Duration, Instant};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
-/// Well below the default `forget-after-ms`. A shorter replay starts no thread.
+/// The interval between DNS lookups of the seeds, well below the default `forget-after-ms`. A shorter replay starts no
+/// thread.
 const LOOKUP_EVERY: Duration = Duration::from_secs(2);
 
 /// The I/O of a process's heartbeats.
@@ -21,7 +22,7 @@ pub(crate) struct HeartbeatSender {
     clock: Clock,
     /// When to start the lookups, and their settings; `None` once they run, or if there is no seed list.
     first_lookup: Option<(Instant, Config)>,
-    /// The thread ends when this is dropped.
+    /// The results of the lookup thread, which ends when this is dropped.
     seeds: Option<flume::Receiver<Vec<SocketAddr>>>,
 }
 

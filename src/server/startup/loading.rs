@@ -25,7 +25,7 @@ pub(crate) struct Loaded<T> {
 
 /// The steps of a load that touch the data directory. A start and its [dry run](super::dry_run) share all others.
 pub(crate) trait Source {
-    /// What a replay leaves behind.
+    /// The result of a successful replay.
     type Opened;
 
     fn replay(

@@ -37,7 +37,7 @@ const LOG_SHARE: usize = 16;
 const LOG_BYTES: (usize, usize) = (1 << 20, 64 << 20);
 /// The smallest `disk-mib` with `backups`. The node's own log takes half of it.
 const BACKUPS_DISK_MIB_MIN: u64 = 32;
-/// Most members of a list.
+/// The most addresses in the seed list.
 const MEMBERS_MAX: usize = 4_096;
 
 /// Why the addresses, keys or seed list cannot be used.
@@ -105,7 +105,7 @@ impl BootError {
 /// The seed list.
 #[derive(Debug, Default)]
 pub struct Listed {
-    /// Where they are, and on which sites.
+    /// The resolved address and the site of each seed.
     pub members: Vec<(SocketAddr, Site)>,
     /// One error per host name that does not resolve now.
     pub unknown: Vec<ServersError>,
@@ -171,7 +171,7 @@ fn cluster_config(
         .with_backup_keys(secrets.keys(Role::Backup)))
 }
 
-/// Whether a node that knows no other address would not form a new cluster against the operator's intent.
+/// Whether the node may start although no other seed resolves: it has stored cluster state, or `bootstrap-expect=1`.
 fn may_start_alone(config: &Config) -> bool {
     let stored = || PersistedState::peek(&mut data::files_to_peek(config.data.as_ref()?).ok()?).ok()?;
     config.bootstrap_expect == 1 || stored().is_some_and(|(state, _)| state != PersistedState::default())
@@ -240,7 +240,7 @@ fn check_addresses(config: &Config) -> Result<(), BootError> {
     Ok(())
 }
 
-/// Peers must know a member's address before it starts.
+/// Refuses port 0 if there are other seeds, because peers must know a member's address before it starts.
 fn check_port(config: &Config, members: &[SocketAddr]) -> Result<(), BootError> {
     let own = config.address();
     let unset = [("listen", config.listen), ("advertise", own)].into_iter().find(|(_, it)| it.port() == 0);
@@ -311,7 +311,7 @@ fn is_exposed(config: &Config) -> bool {
     [config.listen, config.address()].iter().any(|address| !address.ip().is_loopback())
 }
 
-/// The member list; this node alone when there is none.
+/// Reads and resolves the seed list. Without one, the result is this node alone.
 ///
 /// # Errors
 /// The list cannot be read, or names something that is no member.
@@ -348,7 +348,7 @@ pub fn listed_at(config: &Config, index: usize) -> Result<SocketAddr, BootError>
     })
 }
 
-/// The lines of a list. As for the clients, the setting is a file or the servers themselves.
+/// The seed list, one entry per line. As for the clients, the setting is a file or comma-separated addresses.
 fn list_text(path: &Path) -> Result<String, BootError> {
     let given = path.to_string_lossy();
     if given.contains(':') && !path.exists() {
@@ -360,7 +360,7 @@ fn list_text(path: &Path) -> Result<String, BootError> {
     })
 }
 
-/// Reads a list of members: no member twice, and all within reach of one socket.
+/// Parses and resolves a seed list. It refuses duplicates, and addresses of another family than the node's socket.
 fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, BootError> {
     let path = path.display().to_string();
     let family = if is_ipv4 { Family::V4 } else { Family::V6 };

@@ -67,7 +67,8 @@ fn check_writable(path: &Path, is_new: bool) -> Result<(), DataError> {
     if is_new && is_full { Err(DataError::DiskFull(path.to_owned())) } else { Ok(()) }
 }
 
-/// Unless the node is known to be stopped, it may hold the ports itself, so only their IP addresses are tried.
+/// Checks that the ports differ and can be bound. Unless the node `is_stopped`, it may hold them itself, so only their
+/// IP addresses are tried.
 fn check_ports(config: &Config, is_stopped: bool) -> Result<(), StartError> {
     let ports = [("listen", Some(config.listen)), ("admin", config.admin), ("memcached", config.memcached)];
     let ports: Vec<(&str, SocketAddr)> =
