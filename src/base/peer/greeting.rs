@@ -1,17 +1,16 @@
-//! Greetings: how members that do not understand each other's frames find out why.
+//! Greetings: the handshake by which nodes that cannot authenticate each other's frames find out why.
 //!
 //! ```text
 //! magic(4) version(1) = 0 length(2) check(8) tag(16) text
 //! ```
 //!
-//! The key that frames are sealed with follows from all that members must have in common ([`ClusterConfig`]), so a process
-//! that differs in anything opens no frame of the others, sends none that they open, and costs them no look at each
-//! frame. A node that gets a frame that does not open answers with a greeting, which says what it has itself, and is
-//! greeted back. So both know the difference, and can tell their users.
+//! The frame key derives from everything that members must share ([`ClusterConfig`]). Processes that differ in any of
+//! it cannot authenticate each other's frames, so no frame needs a separate check of the settings. A node answers such
+//! a frame with a greeting that lists its own settings, and gets one back. Both can then log the difference.
 //!
-//! The text is lines of a name and a value. No release changes this form: a later one adds names, which are passed over
-//! where they are not known. The check is a sum, so that a damaged greeting is none; the tag is made with the cluster's
-//! key, so that one from a stranger is known for what it is.
+//! The text consists of `name value` lines. No release changes this format: a later one adds names, which older ones
+//! ignore. `check` is a checksum, so that a corrupt greeting is dropped. `tag` is a MAC under the cluster key, which
+//! exposes a sender with another key.
 
 mod id_report;
 
@@ -34,12 +33,12 @@ use violet_client::members::conversation::BulkKey;
 use violet_client::members::key;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The version that marks a greeting, for ever.
+/// The version byte that marks a greeting in every release.
 const GREETING_VERSION: u8 = 0;
 const CHECK_BYTES: usize = 8;
 const CHECKED_FROM: usize = TAG_FROM + CHECK_BYTES;
 const TEXT_FROM: usize = CHECKED_FROM + TAG_BYTES;
-/// Longest value that is read: it is shown to users.
+/// The longest name or value in a valid greeting, because they appear in log messages.
 const VALUE_BYTES_MAX: usize = 64;
 /// The shared setting that only a separate cluster has.
 const SEPARATE_CLUSTER: &str = "separate-cluster";
@@ -53,7 +52,7 @@ const OMITTED_DEFAULTS: [(&str, &str); 3] =
 pub struct FoundingCount(Arc<AtomicUsize>);
 
 impl FoundingCount {
-    /// Counts are below this.
+    /// The exclusive upper bound of the count.
     pub const VALUES: usize = 8;
     const SETTING: &str = "replicas";
 
@@ -81,7 +80,7 @@ impl FoundingCount {
 #[derive(Clone)]
 pub struct ClusterConfig {
     cluster_key: [u8; 32],
-    /// Of members that have changed to another key already, or not yet.
+    /// A second cluster key that is accepted during a key rotation.
     accepted_key: Option<[u8; 32]>,
     settings: Vec<(&'static str, String)>,
     founding: FoundingCount,
@@ -98,7 +97,7 @@ impl std::fmt::Debug for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// What a process brings: the cluster's key, and settings by name.
+    /// Creates the config from the cluster key and the shared settings, as (name, value).
     #[must_use]
     pub fn new(cluster_key: [u8; 32], settings: Vec<(&'static str, String)>) -> Self {
         let founding = FoundingCount(Arc::new(AtomicUsize::new(FoundingCount::of(&settings).unwrap_or(0))));
@@ -114,7 +113,7 @@ impl ClusterConfig {
         }
     }
 
-    /// The same process with this `peer-encryption`. `random` must come from the system's generator, at every start.
+    /// Sets the `peer-encryption` mode. `random` must come from the system's generator, at every start.
     #[must_use]
     pub fn encrypting(self, mode: PeerEncryption, random: u128) -> Self {
         Self {
@@ -124,7 +123,7 @@ impl ClusterConfig {
         }
     }
 
-    /// The same process; it lets the holders of these keys read everything.
+    /// Sets the backup keys, whose holders may read all data.
     #[must_use]
     pub fn with_backup_keys(self, backup_keys: Vec<AccessKey>) -> Self {
         Self { backup_keys, ..self }
@@ -146,25 +145,26 @@ impl ClusterConfig {
         self.frame_numbers.clone()
     }
 
-    /// The versions of which a peer needs one. Older releases thus report why they cannot read this node's frames.
+    /// The frame versions of which a peer must support one. Older releases thus report why they cannot read this node's
+    /// frames.
     fn needed_versions(&self) -> FrameVersions {
         let needed = if self.encryption.always_encrypts() { ENCRYPTION_SINCE } else { 0 };
         FrameVersions { oldest: self.frame_versions.oldest.max(needed), ..self.frame_versions }
     }
 
-    /// The same process; it understands members with this key as well.
+    /// Also accepts members that use this cluster key, for a key rotation.
     #[must_use]
     pub fn accepting(self, cluster_key: [u8; 32]) -> Self {
         Self { accepted_key: Some(cluster_key), ..self }
     }
 
-    /// The same process of a release that speaks these versions.
+    /// Sets the supported frame versions.
     #[must_use]
     pub fn speaking(self, frame_versions: FrameVersions) -> Self {
         Self { frame_versions, ..self }
     }
 
-    /// The same process in the separate cluster of this name, whose frame keys differ from all others. Empty for none.
+    /// Sets the `separate-cluster` name, which gives the cluster its own frame keys. An empty name clears it.
     #[must_use]
     pub fn separated(mut self, name: &str) -> Self {
         self.settings.retain(|(setting, _)| *setting != SEPARATE_CLUSTER);
@@ -180,7 +180,7 @@ impl ClusterConfig {
         (there != here).then(|| [there, here].map(|name| name.map_or("not set", String::as_str)))
     }
 
-    /// The versions of frames that the process speaks.
+    /// The frame versions that this process supports.
     #[must_use]
     pub fn frame_versions(&self) -> FrameVersions {
         self.frame_versions
@@ -219,7 +219,7 @@ impl ClusterConfig {
         })
     }
 
-    /// What the other side of a bulk connection may have: the key of a member, that of a program with the cluster key, or a backup key.
+    /// The keys accepted on a bulk connection: those of members, those of programs with the cluster key, and backup keys.
     #[must_use]
     pub fn bulk_key(&self) -> BulkKey {
         let (own, accepted) = self.member_keys(self.founding.get());
@@ -272,7 +272,7 @@ impl ClusterConfig {
         })
     }
 
-    /// Whether a greeting with this tag is of somebody who has one of the keys.
+    /// Whether `tag` is the MAC of `text` under either accepted cluster key.
     fn has_signed(&self, text: &[u8], tag: &[u8; TAG_BYTES]) -> bool {
         let keys = [Some(self.cluster_key), self.accepted_key];
         keys.iter().flatten().any(|key| constant_time_eq::constant_time_eq_16(tag, &tag_of(key, text)))
@@ -286,36 +286,36 @@ fn tag_of(cluster_key: &[u8; 32], text: &[u8]) -> [u8; TAG_BYTES] {
     hasher.finish128().as_bytes()
 }
 
-/// What a process says of itself.
+/// A handshake message with the sender's identity and shared settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
-    /// Where others reach it, as it says.
+    /// The sender's advertised address.
     pub address: SocketAddr,
-    /// Its member ID.
+    /// The sender's member ID.
     pub id: MemberId,
-    /// What it adds to a claim, or to an answer about an ID.
+    /// The extra fields of a claim, a heartbeat or an answer about an ID.
     pub report: IdReport,
-    /// Which start of it.
+    /// The sender's generation.
     pub start: Generation,
-    /// The versions of frames that it speaks. Those of this process to be written: the cluster config has them.
+    /// The frame versions that the sender supports. [`Self::seal`] takes them from the cluster config instead.
     pub frame_versions: FrameVersions,
-    /// A number that the answer must repeat; 0 = none is wanted.
+    /// A nonce that the answer must echo; 0 if no answer is wanted.
     pub asks: u64,
-    /// The number of the greeting that this one answers; 0 = none.
+    /// The nonce of the greeting that this one answers; 0 = none.
     pub answers: u64,
-    /// The latest start under which the receiver is known here; it must be a later one to be believed. 0 = none.
+    /// The receiver's latest generation known to the sender, which ignores gossip about lower ones; 0 = none.
     pub knows: Generation,
-    /// An address that the receiver names as its own and does not answer at.
+    /// An address that the receiver advertises, but at which it has failed address validation.
     pub denies: Option<SocketAddr>,
     /// The receiver's cluster is not the sender's: it looks for a member that had the sender's address before.
     pub is_other_cluster: bool,
     /// The cluster's last change of the replica count (`Metadata::replicas_change`).
     pub replicas_change: u64,
-    /// Its settings that members must have in common. Empty to be written: the cluster config has them.
+    /// The sender's shared settings, as (name, value). [`Self::seal`] takes them from the cluster config instead.
     pub settings: Vec<(String, String)>,
-    /// It has `peer-encryption=require`. Ignored when written: the cluster config has it.
+    /// Whether the sender has `peer-encryption=require`. [`Self::seal`] takes it from the cluster config instead.
     pub requires_encryption: bool,
-    /// It was made with the key of this cluster.
+    /// Whether the greeting's MAC matches a cluster key of this node.
     pub is_signed: bool,
 }
 
@@ -341,13 +341,13 @@ impl Greeting {
         }
     }
 
-    /// Whether a datagram of the gossip lane claims to be one.
+    /// Whether a datagram has the header of a greeting. Nothing else is verified.
     #[must_use]
     pub fn claims(datagram: &[u8]) -> bool {
         datagram.starts_with(&GOSSIP_MAGIC) && datagram.get(VERSION_AT) == Some(&GREETING_VERSION)
     }
 
-    /// Appends it as a datagram.
+    /// Encodes and signs the greeting, and appends the datagram to `out`.
     ///
     /// # Panics
     /// When it does not fit into a datagram, which settings never come near.
@@ -413,7 +413,7 @@ impl Greeting {
             Some((name.strip_prefix("setting.")?.to_owned(), (*value).to_owned()))
         };
         let newest = value("frames")?.parse().ok()?;
-        // The first releases have one version and do not say so.
+        // The earliest releases support a single frame version, and omit `frames-from`.
         let oldest = value("frames-from").map_or(Some(newest), |value| value.parse().ok())?;
         let address = value("address")?.parse().ok()?;
         Some(Self {

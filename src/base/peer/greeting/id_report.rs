@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 /// Whether a cluster's member IDs may differ from those that derive from the addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum IdMode {
-    /// No: a member may run a release without [`OWN_IDS_SINCE`](crate::peer::OWN_IDS_SINCE).
+    /// All IDs must derive from addresses: a member may run a release before [`OWN_IDS_SINCE`](crate::peer::OWN_IDS_SINCE).
     #[default]
     Derived,
-    /// Yes, but none has so far, so a rollback is still possible.
+    /// IDs may differ from the derived ones, but none has so far, so a rollback is still possible.
     Available,
-    /// One has. This is final: older releases are refused.
+    /// Some ID has differed from the derived one. This is final: older releases are refused.
     InUse,
 }
 
@@ -28,11 +28,11 @@ pub struct IdReport {
     pub cluster: u64,
     /// The ID of the data directory, which its copies share; 0 if there is none.
     pub directory: u64,
-    /// The sender's view of the cluster.
+    /// The cluster's ID mode, as the sender knows it.
     pub mode: IdMode,
     /// Where the member with the receiver's ID is, as far as the sender knows.
     pub holder: Option<SocketAddr>,
-    /// That member is marked down.
+    /// Whether the member at `holder` is marked down.
     pub is_holder_down: bool,
     /// This generation of the receiver must exit: `holder` runs with its ID and `directory` or, if there is no holder, a
     /// member's release does not support the ID. 0 = none.
