@@ -16,17 +16,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-/// A test sends again after this long. On a working system its first attempt has arrived at once.
+/// The retry interval of a test. On a working system, the first attempt arrives at once.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(10);
 /// A test fails once this many plain datagrams have arrived and its own have not.
 const CONTROLS_MIN: usize = 12;
-/// After this many attempts it ends without a result.
+/// After this many attempts, a test ends without a result.
 const ATTEMPTS_MAX: usize = 50;
-/// A kernel that does not steer picks the socket by the source port.
+/// The source ports that the steering test tries, because a kernel that does not steer picks the socket by the source port.
 const SOURCE_PORTS: usize = 4;
 /// The segments of the test burst.
 const SEGMENTS: usize = 3;
-/// The datagrams that one attempt reads from a socket, whatever strangers send to it.
+/// The most datagrams that one attempt reads from a socket, whatever strangers send to it.
 const READS_MAX: usize = 64;
 
 /// A setting that the node has changed, because this system cannot run the configured one.
