@@ -21,6 +21,7 @@ impl Release {
         Self { name: "111c48e", newest_frames: 5 },
         Self { name: "7f48d71", newest_frames: 7 },
         Self { name: "f78e63c", newest_frames: 8 },
+        Self { name: "a5e218e", newest_frames: 9 },
     ];
     /// The last one with only the default mode and no items, which scripts call `old`.
     pub const OLD: Self = Self { name: "5895255", newest_frames: 2 };
