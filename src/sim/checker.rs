@@ -40,6 +40,7 @@ pub use story::{name_of, tell};
 use super::fault_log::Window;
 use super::history::{Action, History, Op, OpId, Seen};
 use super::host::Host;
+use super::oracle::UsageTotals;
 use crate::time::{Duration, Instant};
 use exemptions::Exemptions;
 use std::collections::BTreeMap;
@@ -147,6 +148,8 @@ pub struct Findings {
     pub pruned: usize,
     /// Reads that the oracle of scripts has checked.
     pub script_reads: usize,
+    /// The exceptions that those have needed.
+    pub exceptions: UsageTotals,
     /// In a strict run, how often the operator accepted a loss.
     pub recoveries: Option<usize>,
 }

@@ -15,6 +15,12 @@ pub struct Window {
 }
 
 impl Window {
+    /// A single moment.
+    #[must_use]
+    pub fn at(moment: Instant) -> Self {
+        Self { since: moment, until: moment }
+    }
+
     /// Whether both share a moment.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
@@ -127,6 +133,10 @@ pub struct FaultLog {
     pub left: Vec<(usize, Instant)>,
     /// When nodes were told to join or to leave.
     pub membership_changes: Vec<Instant>,
+    /// When a node accepted which replica count.
+    pub replica_counts: Vec<(Instant, usize)>,
+    /// When a node was told to forget which member.
+    pub forgotten: Vec<(usize, Instant)>,
     /// When which node's TCP traffic was blocked.
     pub tcp_blocks: Vec<(usize, Window)>,
     /// The newest frame version of each release that has run.

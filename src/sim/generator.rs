@@ -15,7 +15,7 @@ pub use cluster::Cluster;
 use super::checker::{Findings, Violation};
 use super::faults::Tally;
 use super::many::catch_panic;
-use super::oracle::Reply;
+use super::oracle::{Reply, UsageTotals};
 use super::profile::FaultProfile;
 use super::script::{self, Played};
 use super::swarm::{Options, Run};
@@ -32,9 +32,10 @@ pub fn script_of(options: &Options, profile: FaultProfile) -> String {
 pub fn run(options: &Options, profile: FaultProfile) -> Run {
     let plan = draw::plan(options, profile);
     let blank = Run::blank(options.seed, profile, plan.cluster.nodes, plan.cluster.features.clone());
+    let is_short = plan.cluster.is_short() && !plan.cluster.is_strict();
     let play = |text: &str, is_traced| match catch_panic(|| script::run(text, options.bugs, is_traced)) {
         Ok(Ok(Played { transcript, world: Some(world) })) => {
-            Run { script: transcript, ..sum_up(world, blank.clone()) }
+            Run { script: transcript, ..sum_up(world, blank.clone(), is_short) }
         }
         Ok(played) => panic!("a generated script is invalid: {:?}\n{text}", played.err()),
         Err(story) => {
@@ -59,7 +60,7 @@ pub fn run(options: &Options, profile: FaultProfile) -> Run {
     run
 }
 
-fn sum_up(world: World, blank: Run) -> Run {
+fn sum_up(world: World, blank: Run, is_short: bool) -> Run {
     let count = |names: &[&str]| {
         world.journal.iter().filter(|(_, line)| names.iter().any(|it| line.starts_with(it))).count() as u64
     };
@@ -70,6 +71,7 @@ fn sum_up(world: World, blank: Run) -> Run {
             pauses: count(&["pause"]),
             crashes: count(&["crash", "terminate", "restore"]),
             power_cuts: count(&["power"]),
+            disks_lost: count(&["disk"]),
             splits: count(&["partition", "cut"]),
             joins: count(&["join"]),
             leaves: count(&["leave"]),
@@ -83,6 +85,7 @@ fn sum_up(world: World, blank: Run) -> Run {
             unanswered: writes().filter(|write| write.reply == Reply::Unknown).count(),
             pruned: world.prune_audit.checked,
             script_reads: world.checked.reads,
+            exceptions: UsageTotals::of_script(&world.checked.usage, is_short),
             evictions: world.history.floors.evictions,
             violations: world.violations,
             ..Findings::default()

@@ -4,14 +4,20 @@
 //! value is unique and a key gets few writes, so no overwrite hides a loss.
 //!
 //! Invariant: a verdict follows from the settings, the injected faults and the clients' replies, never from a node's state.
+//! Only [`Write::is_shadowed`] is observed, because the manual makes a default `load` depend on tombstone GC.
 
+mod exception;
 mod exceptions;
+mod periods;
+mod revivals;
 #[cfg(test)]
 mod tests;
+mod usage;
 
+pub use exception::Exception;
 pub use exceptions::Exceptions;
+pub use usage::{Usage, UsageTotals};
 
-use super::checker::Violation;
 use super::fault_log::Window;
 use super::world::BEGIN;
 use crate::time::{Duration, Instant};
@@ -70,8 +76,8 @@ pub enum Reply {
     Unknown,
 }
 
-/// One write. Its value is its index among the writes of its key.
-#[derive(Clone, Copy, Debug)]
+/// One write, by a client or by `load`.
+#[derive(Clone, Debug)]
 pub struct Write {
     /// What it does.
     pub verb: Verb,
@@ -81,6 +87,34 @@ pub struct Write {
     pub reply: Reply,
     /// The last read that returned its value before it was replaced. In a cache, that may have written it again.
     pub last_hit: Option<Window>,
+    /// A read during a network partition may have found its value.
+    pub was_read_apart: bool,
+    /// Its index among the writes of its key, or that of the write whose value it loads.
+    pub value: usize,
+    /// The replicas of its key, in the placement that its client would get.
+    pub replicas: Vec<usize>,
+    /// It is a default `load`, which stores a value under its old version, and so replaces no later write.
+    pub is_reload: bool,
+    /// At that load, some member still had a later record of the key.
+    pub is_shadowed: bool,
+}
+
+impl Write {
+    /// A write that begins.
+    #[must_use]
+    pub fn new(verb: Verb, value: usize, since: Instant) -> Self {
+        Self {
+            verb,
+            window: Window { since, until: Instant::FAR },
+            reply: Reply::Unknown,
+            last_hit: None,
+            was_read_apart: false,
+            value,
+            replicas: Vec::new(),
+            is_reload: false,
+            is_shadowed: false,
+        }
+    }
 }
 
 /// One read that was answered.
@@ -96,15 +130,42 @@ pub struct Read {
     pub is_final: bool,
 }
 
-/// Checks a read against the writes of its key that have begun.
+/// The verdict on a read that differs from the acknowledged writes.
+#[derive(Clone, Debug)]
+pub struct Verdict {
+    /// The claim that it breaks, unless exceptions apply.
+    pub claim: &'static str,
+    /// The exceptions that allow it, of which none can be left out. If there are none, it is a violation.
+    pub used: Vec<Exception>,
+}
+
+/// Checks a read against the writes of its key that have begun. `None` if it is right without any exception.
 #[must_use]
-pub fn check(key: &str, writes: &[Write], read: Read, exceptions: &Exceptions<'_>) -> Option<Violation> {
-    let claim = KeyOracle { writes, read, exceptions }.broken_claim()?;
+pub fn check(writes: &[Write], read: Read, exceptions: &Exceptions<'_>) -> Option<Verdict> {
+    let broken_with = |allowed: &[Exception]| {
+        KeyOracle { writes, read, exceptions: &Exceptions { allowed, ..*exceptions } }.broken_claim()
+    };
+    let claim = broken_with(&[])?;
+    if let Some(claim) = broken_with(exceptions.allowed) {
+        return Some(Verdict { claim, used: Vec::new() });
+    }
+    let mut used = exceptions.allowed.to_vec();
+    for exception in exceptions.allowed {
+        let others: Vec<_> = used.iter().copied().filter(|it| it != exception).collect();
+        if broken_with(&others).is_none() {
+            used = others;
+        }
+    }
+    Some(Verdict { claim, used })
+}
+
+/// Describes a read and the writes of its key.
+#[must_use]
+pub fn story_of(key: &str, writes: &[Write], read: Read) -> String {
     let found = read.found.map_or("nothing".into(), |value| format!("#{value}"));
-    let past: Vec<_> = writes.iter().enumerate().map(|(value, write)| format!("#{value} {write}")).collect();
+    let past: Vec<_> = writes.iter().map(|write| format!("#{} {write}", write.value)).collect();
     let at = read.window.since.since(BEGIN);
-    let story = format!("key {key}: n{} returned {found} at +{at:.3?}, after {}", read.via, past.join(", "));
-    Some(Violation { claim, story })
+    format!("key {key}: n{} returned {found} at +{at:.3?}, after {}", read.via, past.join(", "))
 }
 
 struct KeyOracle<'a> {
@@ -124,9 +185,12 @@ impl KeyOracle<'_> {
                 return Some(super::checker::REFUSAL_IS_FINAL);
             }
             Some(Some(write)) if self.has_expired(write) => return Some(NO_EXPIRED_ITEM),
-            Some(Some(write)) => self.may_be_last(write) || self.may_be_revived(write),
+            Some(Some(write)) => {
+                self.writes.iter().any(|it| it.value == write.value && self.may_be_found(it))
+            }
         };
-        let is_removed = self.visible().last().is_some_and(|write| write.verb != Verb::Set);
+        let is_removed = self.read.found.is_some()
+            && self.visible().filter(|it| !it.is_reload).last().is_some_and(|it| it.verb != Verb::Set);
         (!is_allowed).then_some(match (self.read.is_final, is_removed) {
             (false, _) => REGULAR,
             (true, false) => NO_LOSS,
@@ -146,15 +210,28 @@ impl KeyOracle<'_> {
         })
     }
 
+    fn may_be_found(&self, write: &Write) -> bool {
+        let is_last = if write.is_reload { self.may_restore(write) } else { self.may_be_last(write) };
+        is_last || self.may_be_revived(write)
+    }
+
+    /// "Load" in docs/backup.md: a deleted or expired key is "restored only once its tombstone is collected".
+    fn may_restore(&self, reload: &Write) -> bool {
+        self.last_removals().any(|removal| {
+            removal.window.since < reload.window.until
+                && self.exceptions.collected_at(removal) <= self.read.window.until
+        })
+    }
+
     fn may_be_last(&self, write: &Write) -> bool {
         !self.exceptions.is_void(write)
-            && !self.visible().any(|later| self.exceptions.is_ordered(write, later))
+            && !self.visible().any(|later| !later.is_reload && self.exceptions.is_ordered(write, later))
     }
 
     fn may_be_absent(&self) -> bool {
-        self.exceptions.may_evict()
-            || self.visible().next().is_none()
-            || self.last_removals().next().is_some()
+        let is_undone =
+            |removal| self.visible().any(|it| it.is_reload && self.exceptions.is_ordered(removal, it));
+        self.exceptions.may_evict() || self.visible().next().is_none() || !self.last_removals().all(is_undone)
     }
 
     fn may_be_revived(&self, write: &Write) -> bool {
@@ -181,7 +258,12 @@ impl KeyOracle<'_> {
 impl Display for Write {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Window { since, until } = self.window;
-        write!(f, "{} at +{:.3?}", self.verb.name(), since.since(BEGIN))?;
+        write!(
+            f,
+            "{} at +{:.3?}",
+            if self.is_reload { "load" } else { self.verb.name() },
+            since.since(BEGIN)
+        )?;
         if until == Instant::FAR {
             Ok(())
         } else {

@@ -3,6 +3,7 @@
 //!
 //! By then that tombstone is usually collected, so the audit remembers the newest version that any node has stored of each key.
 //! It reads the nodes more often than they can collect a tombstone, and before a process ends.
+//! A value that `load` has stored again after its deletion needs a removal that is later still.
 //!
 //! Invariant: no fault exempts a record, and neither does a copy that survives on another node.
 
@@ -28,6 +29,8 @@ pub struct PruneAudit {
     /// How many pruned values it has checked.
     pub checked: usize,
     newest: BTreeMap<Key, Version>,
+    /// For each copy that a default `load` has stored, by node, key and version: the newest version until then.
+    reloaded: BTreeMap<(usize, Key, Version), Version>,
     /// The version time of the latest flush, eviction or wipeout.
     floor: u64,
     /// By node and partition, so that only changed leaves are read again.
@@ -63,6 +66,12 @@ impl PruneAudit {
         }
     }
 
+    /// These nodes have stored an old version again, and no member has a later record of its key any more.
+    pub fn note_reload(&mut self, key: Key, version: Version, nodes: impl Iterator<Item = usize>) {
+        let undone = self.newest.get(&key).map_or(version, |newest| version.max(*newest));
+        self.reloaded.extend(nodes.map(|node| ((node, key, version), undone)));
+    }
+
     /// Checks what a node has pruned in the handler that has just run.
     pub fn check(&mut self, now: Instant, hosts: &[Host], node: usize) -> Option<Violation> {
         let mut pruned = hosts[node].process.as_ref()?.node.replica().take_pruned();
@@ -73,7 +82,8 @@ impl PruneAudit {
         self.checked += pruned.len();
         (0..hosts.len()).for_each(|node| self.observe(hosts, node));
         let latest_clock = hosts.iter().map(|host| host.local(now)).fold(now, Instant::max);
-        let (key, meta) = pruned.iter().find(|(key, meta)| !self.is_obsolete(key, meta, latest_clock))?;
+        let (key, meta) =
+            pruned.iter().find(|(key, meta)| !self.is_obsolete(node, key, meta, latest_clock))?;
         let story = format!(
             "key {}: at +{:.3?}, n{node} pruned its newest version, of +{:.3?}",
             String::from_utf8_lossy(key.as_bytes()).trim_end_matches('\0').escape_debug(),
@@ -83,8 +93,9 @@ impl PruneAudit {
         Some(Violation { claim: PRUNED_IS_OBSOLETE, story })
     }
 
-    fn is_obsolete(&self, key: &Key, meta: &Meta, clock: Instant) -> bool {
-        self.newest.get(key).is_some_and(|newest| meta.version < *newest)
+    fn is_obsolete(&self, node: usize, key: &Key, meta: &Meta, clock: Instant) -> bool {
+        let current_until = self.reloaded.get(&(node, *key, meta.version)).unwrap_or(&meta.version);
+        self.newest.get(key).is_some_and(|newest| current_until < newest)
             || meta.version.time <= self.floor
             || (meta.expires_at != 0 && Duration::from_millis(meta.expires_at) <= clock.since(Instant::ZERO))
     }

@@ -5,6 +5,7 @@
 //! is the caller's, as the core does no I/O.
 
 use super::command;
+use super::oracle::UsageTotals;
 use super::swarm::{Options, Run};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
@@ -20,6 +21,8 @@ pub struct Record {
     done: BTreeMap<String, BTreeSet<u64>>,
     /// The commands that repeat them, each with the first claim that was broken.
     failed: Vec<String>,
+    /// The exceptions that its scripts have used.
+    exceptions: UsageTotals,
 }
 
 impl Record {
@@ -45,6 +48,12 @@ impl Record {
                 Some(("failed", command)) => {
                     record.failed.push(command.into());
                     true
+                }
+                Some(("counted", counter)) => {
+                    let counter =
+                        counter.split_once(' ').and_then(|(name, count)| Some((name, count.parse().ok()?)));
+                    record.exceptions.0.extend(counter.map(|(name, count)| (name.to_owned(), count)));
+                    counter.is_some()
                 }
                 Some((flags, ranges)) => {
                     let seeds = ranges.split(' ').map(seeds_of).collect::<Option<Vec<_>>>();
@@ -75,6 +84,7 @@ impl Record {
     /// Takes in a run, which had these options.
     pub fn add(&mut self, options: &Options, run: &Run) {
         self.done.entry(command::flags(options)).or_default().insert(run.seed);
+        self.exceptions.add(&run.findings.exceptions);
         if let Some(violation) = run.findings.violations.first() {
             self.failed.push(format!("{}  # {}", command::repeating(run, options), violation.claim));
         }
@@ -86,12 +96,12 @@ impl Record {
         self.failed.len()
     }
 
-    /// What all of it comes to: the failed seeds, each as the command that repeats it.
+    /// What all of it comes to: the exceptions that scripts have used, and the failed seeds, each as the command that repeats it.
     #[must_use]
     pub fn verdict(&self) -> String {
         let commands = self.failed.iter().map(|command| format!("{command}\n")).collect::<String>();
         let seeds: usize = self.done.values().map(BTreeSet::len).sum();
-        format!("{commands}{seeds} seeds, {} failed\n", self.failed.len())
+        format!("{}{commands}{seeds} seeds, {} failed\n", self.exceptions, self.failed.len())
     }
 }
 
@@ -101,6 +111,7 @@ impl Display for Record {
         for (flags, seeds) in &self.done {
             writeln!(f, "{flags}: {}", ranges_of(seeds).join(" "))?;
         }
+        self.exceptions.0.iter().try_for_each(|(name, count)| writeln!(f, "counted: {name} {count}"))?;
         self.failed.iter().try_for_each(|command| writeln!(f, "failed: {command}"))
     }
 }
@@ -161,6 +172,14 @@ mod tests {
         assert!(!has("sim --profile calm --nodes 5-30 --seed 7"));
         let repeat = "violet sim --seed 6 --seconds 10 --nodes 8 --profile everything  # nothing panics";
         assert_eq!(read.verdict(), format!("{repeat}\n6 seeds, 1 failed\n"));
+    }
+
+    #[test]
+    fn a_record_keeps_the_counts_of_exceptions() {
+        let (mut record, options) = (Record::new("0123"), options("sim --scripts 1"));
+        record.add(&options, &swarm::run(&options));
+        assert!(record.verdict().contains("revivals: "));
+        assert_eq!(Record::parse(&record.to_string()), Ok(record));
     }
 
     #[test]

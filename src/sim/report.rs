@@ -4,10 +4,13 @@
 //! `stale reads` are exempt; their times are the age of the missed write. `unanswered` requests timed out during a
 //! fault, and a key has an `undecided order` if the search for one gave up. Datagrams are `blocked` by a network
 //! partition and `lost` otherwise. Equal `trace` hashes mean identical runs.
+//!
+//! Scripts count an `exception` only for a read that would have failed without it.
 
 use super::checker::Coverage;
 use super::command;
 use super::faults::Tally;
+use super::oracle::UsageTotals;
 use super::swarm::{Options, Run};
 use crate::sorted::CompactSort;
 use crate::time::Duration;
@@ -25,6 +28,7 @@ pub struct Summary {
     pub runs: u64,
     /// Runs that broke a claim.
     pub failed: u64,
+    scripts: u64,
     ops: usize,
     unanswered: usize,
     reads: Coverage,
@@ -41,6 +45,7 @@ pub struct Summary {
     snapshots: usize,
     pruned: usize,
     script_reads: usize,
+    exceptions: UsageTotals,
     recoveries: Option<usize>,
     counts: Counts,
     tally: Tally,
@@ -56,6 +61,7 @@ impl Summary {
         let findings = &run.findings;
         self.runs += 1;
         self.failed += u64::from(!findings.violations.is_empty());
+        self.scripts += u64::from(run.profile.is_scripted());
         self.ops += findings.ops;
         self.unanswered += findings.unanswered;
         self.reads.add(&findings.reads);
@@ -71,6 +77,7 @@ impl Summary {
         self.snapshots += findings.snapshots;
         self.pruned += findings.pruned;
         self.script_reads += findings.script_reads;
+        self.exceptions.add(&findings.exceptions);
         self.recoveries =
             findings.recoveries.map(|count| count + self.recoveries.unwrap_or(0)).or(self.recoveries);
         self.counts.add(&run.counts);
@@ -109,13 +116,17 @@ impl Summary {
     /// The summary as text.
     #[must_use]
     pub fn text(&self) -> String {
-        let Self { reads, statuses, retries, oversized, snapshots, pruned, script_reads, .. } = self;
+        let Self { reads, statuses, retries, oversized, snapshots, pruned, script_reads, exceptions, .. } =
+            self;
         let Counts { sent, duplicated, reordered, corrupted, .. } = self.counts;
         let (lost, cut) = (self.counts.lost(Cause::Chance), self.counts.lost(Cause::Cut));
         let Tally { pauses, crashes, power_cuts, disks_lost, starved, burdened, splits, joins, leaves } =
             self.tally;
         let available = self.features.contains_key("available").then(|| {
             let Self { lost_writes, evictions, .. } = self;
+            if self.scripts == self.runs {
+                return format!("{evictions} evictions");
+            }
             format!(
                 "{}, {lost_writes} writes lost with all their copies, {evictions} evictions",
                 self.staleness_text()
@@ -127,6 +138,12 @@ impl Summary {
             self.features.iter().map(|(name, runs)| format!("{runs} {name}")).collect::<Vec<_>>().join(", ");
         let verbs: String =
             self.verbs.iter().map(|(name, coverage)| format!("{name}: {coverage}\n")).collect();
+        // Scripts have their own checker, and would show only zeros here.
+        let coverage = if self.scripts == self.runs {
+            String::new()
+        } else {
+            format!("reads: {reads}\nREMOVE statuses: {statuses}\nretried writes: {retries}\n")
+        };
         format!(
             "{} runs, {} failed\n\
              {} requests, {} unanswered\n\
@@ -135,12 +152,9 @@ impl Summary {
              joins, {leaves} leaves\n\
              network: {sent} datagrams sent, {lost} lost, {cut} blocked, {duplicated} duplicated, {reordered} \
              reordered, {corrupted} corrupted, {oversized} too large\n\
-             reads: {reads}\n\
-             REMOVE statuses: {statuses}\n\
-             retried writes: {retries}\n\
-             {verbs}snapshots: {snapshots} checked\n\
+             {coverage}{verbs}snapshots: {snapshots} checked\n\
              reads in scripts: {script_reads} checked\n\
-             pruned values: {pruned} checked\n\
+             {exceptions}pruned values: {pruned} checked\n\
              {outcome}, {} keys with undecided order\n\
              {} datagrams, {:.0} s of virtual time, converged within {:.2} s, trace {:016x}\n",
             self.runs,

@@ -27,7 +27,7 @@ use super::history::{Action, OpId, Seen};
 use super::host::{DiskState, Host, Plan, Preemption};
 use super::network::{Place, quiet};
 use super::swarm::shrink_memory;
-use super::world::World;
+use super::world::{Dumped, World};
 use crate::config::{Config, Durability, Setting};
 use crate::ids::Site;
 use crate::limits::Limits;
@@ -136,6 +136,8 @@ struct Script {
     /// The first key that `fill` found no room for.
     refused: String,
     scans: scan::Scans,
+    /// The last dump of this cluster.
+    dump: Option<Vec<Dumped>>,
 }
 
 type Output = Result<Vec<String>, String>;
@@ -158,9 +160,14 @@ impl Script {
     ///                                      'memory=short': nearly full from the start, with 2 MiB for records
     ///                                      'seed=7': other random delays and losses
     /// write set|expire|delete k via NODE, …    concurrent writes of items, which the oracle checks by reads at the other
-    ///                                      replicas; 'expire' sets a TTL of 1 s; send-write does not wait
+    ///                                      replicas; 'expire' sets a TTL of 1 s; send-write does not wait;
+    ///                                      'k*3' stands for k0, k1 and k2
     /// send-reads via NODE                  checked reads of all those keys, without waiting
     /// verify                               'rest', and then no node may have lost or revived one of those keys
+    /// exceptions                           those that the oracle has needed so far
+    /// dump via NODE                        keeps the lasting values of those keys
+    /// load default|missing|replace via NODE    loads them again, and says how many it has stored
+    /// steady-writes RATE/s for TIME        small items with new keys through all nodes, without waiting
     /// churn BYTES/s for TIME               short-lived items through all nodes, without waiting
     /// put k=v|k=v*SIZE via NODE [as NAME] [once]      get, remove likewise; wipe NODE
     /// send put k=v via NODE …              … without waiting; await waits for all of them, and
@@ -262,6 +269,10 @@ impl Script {
             "write" | "send-write" => self.write_checked(rest, command == "write"),
             "send-reads" => self.read_checked(rest),
             "verify" => self.verify(),
+            "exceptions" => self.list_exceptions(),
+            "dump" => self.dump(rest),
+            "load" => self.load(rest),
+            "steady-writes" => self.write_steadily(rest),
             "churn" => self.churn(rest),
             "open" => self.list_open(),
             "mc" | "mc-send" => self.memcached(rest, command == "mc"),
@@ -477,7 +488,7 @@ impl Script {
         }
         world.run_for(SETTLE);
         let degraded = world.await_register();
-        self.world = Some(world);
+        (self.world, self.dump) = (Some(world), None);
         Ok(degraded)
     }
 

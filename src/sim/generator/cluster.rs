@@ -12,6 +12,10 @@ use violet_link::Rng;
 
 /// The setting that leaves the nodes nearly full.
 const SHORT_MEMORY: &str = "memory=short";
+/// One in so many eligible scripts is [busy](Cluster::is_busy). Each costs as much as about twenty others.
+const BUSY_ONE_IN: usize = 150;
+/// With one of them absent, each partition still has two fallback replicas.
+const BUSY_NODES: usize = 6;
 
 /// What the `nodes` command of a script says.
 #[derive(Clone, Debug)]
@@ -22,6 +26,8 @@ pub struct Cluster {
     pub features: Features,
     /// The settings that a script stays valid without.
     pub(super) optional: Vec<String>,
+    /// It has the partitions and the load with which a rolling restart fills the receipt table.
+    pub(super) is_busy: bool,
     seed: u64,
 }
 
@@ -30,6 +36,17 @@ impl Cluster {
     #[must_use]
     pub fn draw(options: &Options, profile: FaultProfile) -> Self {
         let (seed, features) = (options.seed, draw_features(options, profile));
+        let may_be_busy = matches!(profile, FaultProfile::Scripts | FaultProfile::Interleavings)
+            && options.size.is_none()
+            && features.consistency == Consistency::Available
+            && features.durability.is_some()
+            && features.releases.is_empty()
+            && features.values == Values::Memory
+            && !features.evicts;
+        if may_be_busy && Rng::of_part(seed, "busy", 0).index(BUSY_ONE_IN) == 0 {
+            let optional = ["partitions-log2=9", "hint-keep-s=10"].map(str::to_owned).to_vec();
+            return Self { nodes: BUSY_NODES, features, optional, is_busy: true, seed };
+        }
         let usual = pick(seed, "nodes", &[3, 3, 3, 4, 4, 5]).max(features.backups + 2);
         let nodes = options.size.map_or(usual, |size| size.of_run(seed).min(NODES_MAX - 1));
         let is_short = profile == FaultProfile::Expiry || pick(seed, "memory", &[true, true, false]);
@@ -69,7 +86,7 @@ impl Cluster {
             ]);
         }
         let optional = optional.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect();
-        Self { nodes, features, optional, seed }
+        Self { nodes, features, optional, is_busy: false, seed }
     }
 
     /// Whether the nodes are nearly full.
@@ -77,13 +94,18 @@ impl Cluster {
         self.optional.iter().any(|setting| setting == SHORT_MEMORY)
     }
 
+    /// Whether it has `consistency=strict`.
+    pub(super) fn is_strict(&self) -> bool {
+        self.features.consistency == Consistency::Strict
+    }
+
     /// The `nodes` command.
     pub(super) fn command(&self) -> String {
-        let Self { nodes, features, optional, seed } = self;
+        let Self { nodes, features, optional, seed, .. } = self;
         let mut words = vec![format!("nodes {nodes} spares=1 seed={seed} format=2")];
         words.extend(features.durability.map(|_| "data=yes geometry=small".into()));
         words.extend((features.durability == Some(Durability::Sync)).then(|| "durability=sync".into()));
-        words.extend((features.consistency == Consistency::Strict).then(|| "consistency=strict".into()));
+        words.extend(self.is_strict().then(|| "consistency=strict".into()));
         words.extend((0 < features.backups).then(|| format!("backups={}", features.backups)));
         let upgraded = Rng::of_part(*seed, "upgraded", 0).index(*nodes);
         words.extend(features.releases.iter().map(|it| format!("release={} upgraded={upgraded}", it.name)));
@@ -112,7 +134,7 @@ fn draw_features(options: &Options, profile: FaultProfile) -> Features {
     };
     let is_on_disk = one_in(6, "values") && durability.is_some() && backups == 0;
     let (_, releases) = Release::split();
-    let release = releases.len() - pick(seed, "release", &[1, 1, 1, 2, 3]);
+    let release = releases.len() - pick(seed, "release", &[1, 1, 1, 2, 2, 3, 4]);
     Features {
         consistency,
         backups,

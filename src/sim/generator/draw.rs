@@ -4,11 +4,12 @@
 //! round happens to end it, which makes faults overlap.
 
 use super::Cluster;
-use super::plan::{Hindrance, Plan, Step, Stop, Write};
+use super::plan::{Hindrance, Plan, Restart, Step, Stop, Write};
 use crate::sim::host::{Handler, Hold};
 use crate::sim::oracle::Verb;
 use crate::sim::profile::FaultProfile;
 use crate::sim::swarm::Options;
+use crate::sim::world::LoadMode;
 use crate::time::Duration;
 use std::num::NonZeroUsize;
 use violet_link::Rng;
@@ -29,6 +30,11 @@ const KINDS: &[(u32, Kind)] = &[
     (15, Drawing::stop_all),
     (15, Drawing::restore),
     (15, |it, _| it.steps.push(Step::Churn)),
+    (20, Drawing::load),
+    (12, Drawing::forget),
+    (6, |it, node| it.steps.push(Step::Replace(node))),
+    (15, Drawing::change_replicas),
+    (6, |it, node| it.restart_in_turn(node, LIGHT_RESTART)),
 ];
 
 /// The times between steps: within a round trip, around `suspect-after-ms` and a TTL, and beyond tombstone GC and member removal.
@@ -41,6 +47,12 @@ const WRITES_PER_KEY_MAX: usize = 3;
 const HOLDS_PER_STEP: usize = 3;
 /// About the lock points that such a step causes in one kind of handler of a node.
 const POINTS_MAX: usize = 40;
+/// Tombstones are collected after this long with `hint-keep-s=10`.
+const COLLECTED_MS: u64 = 25_000;
+/// A rolling restart that keeps the digests changing.
+const LIGHT_RESTART: Restart = Restart { down_ms: 500, writes_per_second: 30 };
+/// One that gives the fallback replicas enough values to fill the receipt table.
+const BUSY_RESTART: Restart = Restart { down_ms: 4_000, writes_per_second: 500 };
 
 /// The plan of a seed.
 pub(super) fn plan(options: &Options, profile: FaultProfile) -> Plan {
@@ -57,6 +69,7 @@ pub(super) fn plan(options: &Options, profile: FaultProfile) -> Plan {
     drawing.steps.push(Step::Run { ms });
     drawing.write(1);
     let first: Kind = match profile {
+        _ if cluster.is_busy => Drawing::restart_during_absence,
         FaultProfile::Expiry => Drawing::fill_during_absence,
         FaultProfile::Restarts => Drawing::stop_all,
         FaultProfile::Restores => Drawing::restore,
@@ -64,7 +77,8 @@ pub(super) fn plan(options: &Options, profile: FaultProfile) -> Plan {
         _ => drawing.pick(&kinds),
     };
     drawing.round(first);
-    for _ in 0..1 + drawing.rng.index(5) {
+    let further_rounds = if cluster.is_busy { 0 } else { 1 + drawing.rng.index(5) };
+    for _ in 0..further_rounds {
         let kind = drawing.pick(&kinds);
         drawing.round(kind);
     }
@@ -167,6 +181,54 @@ impl Drawing {
         let hindrance =
             self.pick(&[Hindrance::None, Hindrance::Restart { after_ms }, Hindrance::BlockedTcp { for_ms }]);
         self.steps.extend([Step::Run { ms }, Step::Restore(node, hindrance)]);
+    }
+
+    /// The dump is taken at any earlier step. The load follows further deletes, and often a restart or a fault of another node.
+    fn load(&mut self, via: usize) {
+        let at = 1 + self.rng.index(self.steps.len());
+        self.steps.insert(at, Step::Dump(via));
+        self.write(1);
+        let ms = self.pick(&[200, AGED_MS, AGED_MS, COLLECTED_MS]);
+        self.steps.push(Step::Run { ms });
+        if self.percent(50) {
+            self.steps.extend([Step::Stop(via, Stop::Terminate), Step::Return(via), Step::Run { ms: 3_000 }]);
+        }
+        let other = (via + 1) % self.nodes;
+        match self.rng.index(4) {
+            0 | 1 => self.steps.push(Step::Pause(other)),
+            2 => self.stop(other, Stop::Crash),
+            _ => {}
+        }
+        let mode = self.pick(&[LoadMode::Default, LoadMode::Default, LoadMode::Missing, LoadMode::Replace]);
+        self.steps.push(Step::Load(via, mode));
+    }
+
+    /// A member misses some deletes and is forgotten, which releases their tombstones. It returns with its directory all the same.
+    fn forget(&mut self, node: usize) {
+        let how = self.pick(&[Stop::Crash, Stop::Terminate]);
+        self.steps.extend([Step::Stop(node, how), Step::Run { ms: 1_000 }]);
+        self.write(1);
+        let ms = self.pick(&[200, AGED_MS, COLLECTED_MS]);
+        self.steps.extend([Step::Forget(node), Step::Run { ms }]);
+    }
+
+    fn change_replicas(&mut self, via: usize) {
+        let count = self.pick(&[2, 2, 3, 4]);
+        self.steps.extend([Step::Heal, Step::Replicas { count, via }]);
+    }
+
+    fn restart_in_turn(&mut self, first: usize, restart: Restart) {
+        self.steps.extend((first..=self.nodes).chain(0..first).map(|node| Step::Restart(node, restart)));
+    }
+
+    /// The receipts for a forgotten member must outlast a rolling restart. Its last keys are too recent for contact times.
+    fn restart_during_absence(&mut self, node: usize) {
+        self.write(16);
+        self.steps.extend([Step::Run { ms: 3_000 }, Step::Stop(node, Stop::Terminate), Step::Forget(node)]);
+        (0..3).for_each(|_| self.write(0));
+        self.steps.push(Step::Run { ms: AGED_MS });
+        self.restart_in_turn(node, BUSY_RESTART);
+        self.steps.push(Step::Run { ms: COLLECTED_MS });
     }
 
     /// Keys are renewed and deleted while a member is away. Then the others need the memory of those tombstones.

@@ -6,6 +6,7 @@
 use super::Cluster;
 use crate::sim::host::Hold;
 use crate::sim::oracle::Verb;
+use crate::sim::world::LoadMode;
 use crate::time::Duration;
 use std::collections::BTreeSet;
 
@@ -13,6 +14,8 @@ use std::collections::BTreeSet;
 const CHURN_BYTES_PER_SECOND: usize = 2_200_000;
 /// No member leaves a cluster of this size.
 const MEMBERS_MIN: usize = 3;
+/// A member that has stopped is listed as down after this long.
+const DOWN_AFTER_MS: u64 = 5_000;
 
 /// A script before it is text.
 #[derive(Clone, Debug)]
@@ -63,6 +66,28 @@ pub(super) enum Step {
     Backup(usize),
     /// Restarts a node from that copy.
     Restore(usize, Hindrance),
+    /// Dumps the keys through this node.
+    Dump(usize),
+    /// Loads the last dump.
+    Load(usize, LoadMode),
+    /// Forgets a member that is down.
+    Forget(usize),
+    /// A member loses its disk, is forgotten, and starts empty.
+    Replace(usize),
+    /// Changes the replica count.
+    Replicas {
+        count: usize,
+        via: usize,
+    },
+    /// One node's turn in a rolling restart.
+    Restart(usize, Restart),
+}
+
+/// A restart by SIGTERM under steady writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restart {
+    pub(super) down_ms: u64,
+    pub(super) writes_per_second: usize,
 }
 
 /// One write of the key with this number.
@@ -100,6 +125,7 @@ impl Plan {
             held_for: Duration::ZERO,
             blocked: BTreeSet::new(),
             backed_up: BTreeSet::new(),
+            has_dump: false,
         };
         self.steps.iter().for_each(|step| script.add(step));
         script.verify();
@@ -127,6 +153,7 @@ struct Renderer<'a> {
     held_for: Duration,
     blocked: BTreeSet<usize>,
     backed_up: BTreeSet<usize>,
+    has_dump: bool,
 }
 
 impl Renderer<'_> {
@@ -189,6 +216,17 @@ impl Renderer<'_> {
                 self.backed_up.insert(node);
             }
             Step::Restore(node, hindrance) => self.restore(node, hindrance),
+            Step::Dump(via) => {
+                self.lines.push(format!("dump via n{via}"));
+                self.has_dump = true;
+            }
+            Step::Load(via, mode) => self.lines.push(format!("load {} via n{via}", mode.name())),
+            Step::Forget(node) => self.forget(node),
+            Step::Replace(node) => self.replace(node),
+            Step::Replicas { count, via } => {
+                self.lines.extend([format!("replicas {count} via n{via}"), "run 1s".into()])
+            }
+            Step::Restart(node, restart) => self.restart(node, restart),
         }
     }
 
@@ -206,7 +244,7 @@ impl Renderer<'_> {
                 self.is_up(node)
             }
             Step::Churn => self.cluster.is_short(),
-            Step::Stop(node, Stop::Terminate) => self.is_up(node) && may_end(node),
+            Step::Stop(node, Stop::Terminate) | Step::Restart(node, _) => self.is_up(node) && may_end(node),
             Step::Stop(node, Stop::Crash | Stop::Power) => {
                 matches!(self.states[node], State::Up | State::Paused) && may_end(node)
             }
@@ -224,6 +262,20 @@ impl Renderer<'_> {
             }
             Step::Backup(node) => !is_mixed && has_data && self.is_up(node) && MEMBERS_MIN <= members,
             Step::Restore(node, _) => self.backed_up.contains(&node) && self.states[node] != State::Leaving,
+            Step::Dump(via) => !self.cluster.is_strict() && self.is_up(via),
+            Step::Load(via, _) => self.has_dump && self.is_up(via),
+            Step::Forget(node) => !is_mixed && !self.cluster.is_strict() && self.states[node] == State::Down,
+            Step::Replace(node) => !is_mixed && has_data && self.is_up(node) && MEMBERS_MIN <= members,
+            // The client does not lower the count to the number of unreachable members.
+            Step::Replicas { count, via } => {
+                let away = self.states.iter().filter(|it| matches!(it, State::Down | State::Paused)).count();
+                !is_mixed
+                    && features.backups == 0
+                    && self.is_up(via)
+                    && !self.is_cut
+                    && away + self.blocked.len() < count
+                    && count <= members
+            }
         }
     }
 
@@ -286,6 +338,32 @@ impl Renderer<'_> {
             }
         }
         self.verify();
+    }
+
+    fn forget(&mut self, node: usize) {
+        if let Some(via) = self.states.iter().position(|state| *state == State::Up) {
+            self.add(&Step::Run { ms: DOWN_AFTER_MS });
+            self.lines.push(format!("forget n{node} via n{via}"));
+        }
+    }
+
+    /// As in a restore, the other replicas are complete and undisturbed. The member's backup is discarded with it.
+    fn replace(&mut self, node: usize) {
+        self.verify();
+        self.lines.push(format!("disk n{node} dies"));
+        self.states[node] = State::Down;
+        self.backed_up.remove(&node);
+        self.forget(node);
+        self.add(&Step::Run { ms: 2_000 });
+        self.verify();
+    }
+
+    fn restart(&mut self, node: usize, Restart { down_ms, writes_per_second }: Restart) {
+        self.lines.push(format!("steady-writes {writes_per_second}/s for {}ms", down_ms + 500));
+        self.change("terminate", node, State::Down);
+        self.add(&Step::Run { ms: down_ms });
+        self.bring_back(node);
+        self.lines.push(format!("ready n{node} within 3s"));
     }
 
     fn verify(&mut self) {

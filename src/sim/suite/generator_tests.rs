@@ -37,7 +37,7 @@ fn a_sample_of_scripts_loses_and_revives_nothing() {
 #[test]
 fn every_fault_meets_every_mode_with_and_without_memory_pressure_and_sites() {
     let scripts: Vec<_> = runs("scripts", 10_000).map(|options| text_of(&options)).collect();
-    for mode in ["consistency=strict", "backups=", "write-rule=", "values=disk", "=+4s", "release=f78e63c"] {
+    for mode in ["consistency=strict", "backups=", "write-rule=", "values=disk", "=+4s", "release=a5e218e"] {
         for fault in [
             "crash",
             "power",
@@ -49,11 +49,20 @@ fn every_fault_meets_every_mode_with_and_without_memory_pressure_and_sites() {
             "join",
             "leave",
             "restore",
+            "\nload",
+            "\nforget",
+            "\nreplicas",
+            "steady-writes",
         ] {
             let both = scripts.iter().filter(|it| it.contains(mode) && it.contains(fault));
             let met: std::collections::BTreeSet<_> =
                 both.map(|it| (it.contains("memory=short"), it.contains("sites="))).collect();
-            let is_forbidden = mode.starts_with("release") && matches!(fault, "join" | "leave" | "restore");
+            let is_forbidden = matches!(
+                (mode, fault.trim()),
+                ("release=a5e218e", "join" | "leave" | "restore" | "forget" | "replicas")
+                    | ("consistency=strict", "load")
+                    | ("backups=", "load" | "replicas")
+            );
             assert_eq!(met.len(), if is_forbidden { 0 } else { 4 }, "{mode}, {fault}");
         }
     }
@@ -75,9 +84,16 @@ fn holds_change_no_other_step_and_repeat_exactly() {
 
 /// A run that breaks the claim with the bug, and none without it. To save time, only scripts with all these words are played.
 fn find(bugs: Bugs, profile: &str, words: &[&str], claim: &str) -> Options {
+    // Retained tombstones would make up for those that go too early.
+    let base = Bugs { tombstones_are_not_retained: bugs.tombstones_go_by_age, ..Bugs::default() };
+    let bugs = Bugs {
+        tombstones_are_not_retained: bugs.tombstones_are_not_retained || bugs.tombstones_go_by_age,
+        ..bugs
+    };
     let breaks_claim = |options: &Options| {
         let violations = swarm::run(&Options { bugs, ..options.clone() }).findings.violations;
-        violations.iter().any(|it| it.claim == claim) && swarm::run(options).findings.violations.is_empty()
+        violations.iter().any(|it| it.claim == claim)
+            && swarm::run(&Options { bugs: base, ..options.clone() }).findings.violations.is_empty()
     };
     let mut candidates = runs(profile, 500).filter(|it| words.iter().all(|word| text_of(it).contains(word)));
     let found = candidates.find(breaks_claim).expect("a script finds the bug");
@@ -143,5 +159,6 @@ found! {
     outdated_directory_is_trusted: "restores", [], NO_REVIVAL;
     returning_members_are_not_checked: "expiry", [], NO_REVIVAL;
     tombstones_go_by_age: "expiry", [], NO_REVIVAL;
+    tombstones_are_not_retained: "expiry", [], NO_REVIVAL;
     unsure_nodes_serve_expired_items: "restarts", [], NO_EXPIRED_ITEM;
 }

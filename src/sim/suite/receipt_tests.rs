@@ -3,6 +3,11 @@
 use super::Bugs;
 use super::script::play_with;
 
+/// Retained tombstones would make up for most faults of receipts.
+fn without_retention() -> Bugs {
+    Bugs { tombstones_are_not_retained: true, ..Bugs::default() }
+}
+
 /// Tests that a scenario passes its checks, and plays differently with one injected bug. `$edit` adapts the scenario, and both
 /// runs have the bugs of `$base`.
 macro_rules! needed {
@@ -18,7 +23,7 @@ macro_rules! needed {
 }
 
 needed! {
-    String::from, Bugs::default();
+    String::from, without_retention();
     expiries_need_no_receipts: "expiry_without_receipts",
     older_members_lag: "return_beside_lagging_older_member",
     restarts_close_gaps: "gap_outlives_restart",
@@ -50,7 +55,7 @@ mod with_rare_comparisons {
     use super::*;
 
     needed! {
-        String::from, Bugs { older_members_lag: true, ..Bugs::default() };
+        String::from, Bugs { older_members_lag: true, ..without_retention() };
         expiries_need_no_receipts: "expiry_behind_one_cut_link",
     }
 }

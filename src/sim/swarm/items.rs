@@ -35,7 +35,12 @@ impl Stage {
         if self.features.evicts && !self.profile.fills_memory() {
             let bytes = CACHE_FILLS * CHUNK_BYTES * self.first / self.config.replicas.min(self.first);
             let bytes_per_second = bytes / trouble.as_secs().max(5) as usize;
-            self.world.write_stream(Stream { until, bytes_per_second, ttls_s: &[0, 0, 0, 1] });
+            self.world.write_stream(Stream {
+                until,
+                bytes_per_second,
+                value_bytes_max: Stream::LARGE_BYTES,
+                ttls_s: &[0, 0, 0, 1],
+            });
         }
     }
 

@@ -9,9 +9,6 @@ use crate::sim::floors::Flush;
 use crate::sim::host::State;
 use crate::time::{Duration, Instant};
 
-/// The longest value of a stream.
-const VALUE_BYTES_MAX: usize = 16_000;
-
 /// Steady writes of new keys.
 #[derive(Clone, Copy, Debug)]
 pub struct Stream {
@@ -19,15 +16,23 @@ pub struct Stream {
     pub until: Instant,
     /// The average rate of its values.
     pub bytes_per_second: usize,
+    /// The longest of them.
+    pub value_bytes_max: usize,
     /// Each item has one of these TTLs, where 0 is none.
     pub ttls_s: &'static [u64],
+}
+
+impl Stream {
+    /// Values up to this size fill a node with few writes.
+    pub const LARGE_BYTES: usize = 16_000;
 }
 
 impl World {
     /// Sends the next write of a stream, and plans the one after it.
     pub fn write_stream(&mut self, stream: Stream) {
         let mut rng = self.rng("stream", self.sequence);
-        let (bytes, ttl) = (1 + rng.index(VALUE_BYTES_MAX), stream.ttls_s[rng.index(stream.ttls_s.len())]);
+        let (bytes, ttl) =
+            (1 + rng.index(stream.value_bytes_max), stream.ttls_s[rng.index(stream.ttls_s.len())]);
         self.send_to_any(&format!(
             "set stream{} 0 {ttl} {bytes}\r\n{}\r\n",
             self.sequence,

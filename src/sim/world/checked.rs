@@ -5,7 +5,7 @@
 use super::World;
 use crate::sim::fault_log::Window;
 use crate::sim::host::{Host, State};
-use crate::sim::oracle::{self, Exceptions, Read, Reply, TTL, Verb, Write};
+use crate::sim::oracle::{self, Exception, Exceptions, Read, Reply, TTL, Usage, Verb, Write};
 use crate::time::Instant;
 use std::collections::BTreeMap;
 use violet_client::wire::item;
@@ -17,6 +17,8 @@ pub struct Checked {
     pub writes: BTreeMap<String, Vec<Write>>,
     /// How many reads the oracle has checked.
     pub reads: usize,
+    /// The exceptions that they have needed.
+    pub usage: Usage,
     /// By session.
     open: BTreeMap<usize, Request>,
 }
@@ -30,9 +32,10 @@ enum Request {
 impl World {
     /// Starts a write, and returns its session.
     pub fn send_checked_write(&mut self, via: usize, verb: Verb, key: &str) -> usize {
+        let replicas = self.replicas_of(key, via);
         let writes = self.checked.writes.entry(key.into()).or_default();
-        let (index, window) = (writes.len(), Window { since: self.now, until: Instant::FAR });
-        writes.push(Write { verb, window, reply: Reply::Unknown, last_hit: None });
+        let index = writes.len();
+        writes.push(Write { replicas, ..Write::new(verb, index, self.now) });
         let set = |ttl| format!("set {key} 0 {ttl} {}\r\n{index}\r\n", index.to_string().len());
         let command = match verb {
             Verb::Set => set(0),
@@ -63,8 +66,14 @@ impl World {
             Request::Write { key, index } => self.end_write(via, &key, index, reply_of(&text)),
             Request::Read { keys, since, is_final } => {
                 let (window, mut lines) = (Window { since, until: self.now }, text.lines());
+                let is_apart = !is_final && self.exceptions().is_partitioned(window);
                 for key in keys {
-                    match next_value(&mut lines) {
+                    let result = next_value(&mut lines);
+                    for write in self.checked.writes.get_mut(&key).into_iter().flatten() {
+                        write.was_read_apart |=
+                            is_apart && (result.is_err() || result == Ok(Some(write.value)));
+                    }
+                    match result {
                         Ok(found) => self.end_read(&key, Read { via, window, found, is_final }),
                         Err(error) if is_final => {
                             self.fail("at rest, every key is readable", format!("key {key}: n{via}: {error}"))
@@ -83,21 +92,35 @@ impl World {
         if reply != Reply::Done || !self.exceptions().is_regular(window) {
             return;
         }
-        let stored = item::key_of(key.as_bytes()).expect("a node has accepted the name");
-        let (list, replicas) = self.hosts[via].preference_list(&stored);
-        for address in &list[..replicas] {
-            if let Some(node) = Host::at(&self.hosts, *address)
-                .filter(|node| *node != via && self.hosts[*node].state == State::Up)
-            {
+        for node in self.replicas_of(key, via) {
+            if node != via && self.hosts[node].state == State::Up {
                 self.send_checked_read(node, vec![key.into()], false);
             }
         }
     }
 
+    /// The replicas of a key, as one node places it.
+    pub(super) fn replicas_of(&self, key: &str, via: usize) -> Vec<usize> {
+        let stored = item::key_of(key.as_bytes()).expect("the script has checked the name");
+        let (list, replicas) = self.hosts[via].preference_list(&stored);
+        list[..replicas].iter().filter_map(|address| Host::at(&self.hosts, *address)).collect()
+    }
+
     fn end_read(&mut self, key: &str, read: Read) {
         self.checked.reads += 1;
-        if let Some(violation) = oracle::check(key, &self.checked.writes[key], read, &self.exceptions()) {
-            self.fail(violation.claim, violation.story);
+        let writes = &self.checked.writes[key];
+        if let Some(verdict) = oracle::check(writes, read, &self.exceptions()) {
+            self.checked.usage.note(&verdict);
+            if verdict.used.is_empty() {
+                self.fail(verdict.claim, oracle::story_of(key, writes, read));
+            } else if self.is_traced {
+                println!(
+                    "{:?} allowed by {:?}: {}",
+                    self.now,
+                    verdict.used,
+                    oracle::story_of(key, writes, read)
+                );
+            }
         }
         let writes = self.checked.writes.get_mut(key).expect("only written keys are read");
         if let Some([write, later @ ..]) = read.found.and_then(|value| writes.get_mut(value..))
@@ -109,7 +132,13 @@ impl World {
 
     fn exceptions(&self) -> Exceptions<'_> {
         let nodes = self.hosts.iter().filter(|host| 0 < host.boots).count();
-        Exceptions { config: self.hosts[0].config(), faults: &self.history.faults, nodes, now: self.now }
+        Exceptions {
+            config: self.hosts[0].config(),
+            faults: &self.history.faults,
+            nodes,
+            now: self.now,
+            allowed: Exception::ALL,
+        }
     }
 }
 

@@ -1,0 +1,87 @@
+//! The names of the exceptions in docs/guarantees.md, docs/backup.md and docs/upgrades.md.
+
+/// One documented reason why a read may differ from the last acknowledged write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exception {
+    /// Beside 0.3.0 or earlier, a returning member keeps what it stored within 5 s of its last contact.
+    ContactTimes,
+    /// Without retained tombstones, a returning member keeps what it stored within 2 s of its departure.
+    ReceiptLag,
+    /// An old copy of a directory has a value that its node had just stored as a fallback replica.
+    FallbackBackup,
+    /// A former replica hands off a value after the item that replaced it has expired on a full node.
+    SlowHandoff,
+    /// A full side of a network partition has created and deleted a key that the other side wrote too.
+    CreatedOnBothSides,
+    /// A key was deleted while all its replicas were absent.
+    ReplicasAbsent,
+    /// A returning member keeps a value that it stored while it was out of contact.
+    StoredApart,
+    /// A read in a cache has written a value again during a network partition.
+    CacheRefresh,
+    /// A tombstone that some member still held has won over a default `load`.
+    HeldTombstone,
+    /// A full node writes no tombstone for an absent key.
+    NoTombstone,
+    /// Another coordinator, or an older release, has executed a refused write.
+    RefusalRepeated,
+    /// Faults have destroyed all copies of a write.
+    CopiesLost,
+    /// Nodes that are out of contact order writes by their own clocks.
+    ClockOrder,
+    /// A full cache can drop any key.
+    Evicted,
+    /// The write and read rules allow a stale read.
+    WeakRule,
+    /// A read is stale because every node with the write is unavailable.
+    CopiesUnavailable,
+    /// A read is stale because of a network partition.
+    OtherSide,
+}
+
+impl Exception {
+    /// All of them. If either of two would explain a read, the later one is counted.
+    pub const ALL: &[Self] = &[
+        Self::ContactTimes,
+        Self::ReceiptLag,
+        Self::FallbackBackup,
+        Self::SlowHandoff,
+        Self::CreatedOnBothSides,
+        Self::ReplicasAbsent,
+        Self::StoredApart,
+        Self::CacheRefresh,
+        Self::HeldTombstone,
+        Self::NoTombstone,
+        Self::RefusalRepeated,
+        Self::CopiesLost,
+        Self::ClockOrder,
+        Self::Evicted,
+        Self::WeakRule,
+        Self::CopiesUnavailable,
+        Self::OtherSide,
+    ];
+
+    /// Its name in the summary.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ContactTimes => "contact-times",
+            Self::ReceiptLag => "receipt-lag",
+            Self::FallbackBackup => "fallback-backup",
+            Self::SlowHandoff => "slow-handoff",
+            Self::CreatedOnBothSides => "created-on-both-sides",
+            Self::ReplicasAbsent => "replicas-absent",
+            Self::StoredApart => "stored-apart",
+            Self::CacheRefresh => "cache-refresh",
+            Self::HeldTombstone => "held-tombstone",
+            Self::NoTombstone => "no-tombstone",
+            Self::RefusalRepeated => "refusal-repeated",
+            Self::CopiesLost => "copies-lost",
+            Self::ClockOrder => "clock-order",
+            Self::Evicted => "evicted",
+            Self::WeakRule => "weak-rule",
+            Self::CopiesUnavailable => "copies-unavailable",
+            Self::OtherSide => "other-side",
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Deleted keys stay deleted, and loaded keys stay, through what operators do. Each scenario fails with the bug that it is about.
+
+use super::oracle::{NO_LOSS, NO_REVIVAL, REGULAR};
+use super::prune_audit::PRUNED_IS_OBSOLETE;
+use super::{Bugs, script};
+
+/// Tests that a scenario breaks these claims with one injected bug. `script_tests` plays it without.
+macro_rules! breaks {
+    ($($scenario:ident: $bug:ident, $claims:expr;)*) => {$(
+        #[test]
+        fn $scenario() {
+            let scenario = include_str!(concat!("../scenarios/", stringify!($scenario), ".txt"));
+            let played = script::play_with(scenario, Bugs { $bug: true, ..Bugs::default() }).unwrap();
+            assert!($claims.iter().all(|claim| played.contains(&format!("FAILED: {claim}"))), "{played}");
+        }
+    )*};
+}
+
+breaks! {
+    receipt_reloaded_keys: equal_tallies_prove_receipts, [PRUNED_IS_OBSOLETE, NO_LOSS];
+    receipt_late_node: deferred_members_freeze_gc_history, [REGULAR];
+    receipt_rolling_restart: fallback_receipts_displace_others, [NO_REVIVAL];
+    retained_after_forget: tombstones_are_not_retained, [NO_REVIVAL];
+    retained_through_restarts: tombstones_are_not_retained, [NO_REVIVAL];
+    retained_by_new_replicas: tombstones_are_not_retained, [NO_REVIVAL];
+    retained_after_overwrite: tombstones_are_not_retained, [NO_REVIVAL];
+    retained_in_full_cache: tombstones_are_not_retained, [NO_REVIVAL];
+    retained_for_restarted_member: tombstones_are_not_retained, [NO_REVIVAL];
+    retained_and_loaded: tombstones_are_not_retained, [NO_REVIVAL];
+}
+
+/// Beside an older member the oracle allows the revival, and counts it.
+#[test]
+fn retained_beside_older_member() {
+    let scenario = include_str!("../scenarios/retained_beside_older_member.txt");
+    let played =
+        script::play_with(scenario, Bugs { tombstones_are_not_retained: true, ..Bugs::default() }).unwrap();
+    assert!(
+        scenario.ends_with("exceptions\n  none\n") && played.ends_with("exceptions\n  receipt-lag\n"),
+        "{played}"
+    );
+}
