@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use violet_base::peer::PartitionSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The table has one entry, of about 55 bytes, per this many bytes of the node's capacity.
@@ -111,6 +112,8 @@ struct Table {
     entries_max: usize,
     /// The entries with a tombstone.
     tombstones: usize,
+    /// The partitions of the entries with a tombstone.
+    partitions: PartitionSet,
     /// The hashes of the entries that have changed since they were logged.
     unlogged: Vec<u64>,
     /// The entries that did not fit since the count was last taken.
@@ -132,6 +135,7 @@ impl Table {
             self.refused += 1;
         } else if old != Some(merged) {
             self.tombstones += usize::from(merged.time != 0 && old.is_none_or(|old| old.time == 0));
+            self.partitions.extend((merged.time != 0).then_some(merged.partition));
             self.unlogged.extend(old.is_none_or(|old| !old.is_unlogged).then_some(hash));
             self.entries.insert(hash, Entry { is_unlogged: true, ..merged });
         }
@@ -145,7 +149,9 @@ impl RetainedTombstones {
         table.entries_max = (capacity_bytes / CAPACITY_PER_ENTRY).min(ENTRIES_MAX);
         if !scope.includes(&std::mem::replace(&mut table.scope, scope.clone())) {
             table.entries.retain(|_, entry| scope.has_mark(entry) || scope.is_apart_at(entry.time));
-            table.tombstones = table.entries.values().filter(|entry| entry.time != 0).count();
+            let partitions =
+                table.entries.values().filter(|entry| entry.time != 0).map(|entry| entry.partition);
+            (table.tombstones, table.partitions) = (partitions.clone().count(), partitions.collect());
             table.unlogged.retain(|hash| table.entries.contains_key(hash));
             table.unlogged.shrink_to_fit();
         }
@@ -180,6 +186,12 @@ impl RetainedTombstones {
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.lock().tombstones
+    }
+
+    /// The partitions that have a retained tombstone.
+    #[must_use]
+    pub fn partitions(&self) -> PartitionSet {
+        self.0.lock().partitions.clone()
     }
 
     /// Whether the table has no entry.
