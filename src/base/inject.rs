@@ -392,6 +392,10 @@ pub struct Bugs {
     pub forgotten_members_hold_gc: bool,
     /// A restart drops the members that have left or were removed from the layout.
     pub former_members_are_not_recalled: bool,
+    /// A restarted node accepts the tombstone of a member that it knew in a later generation.
+    pub outdated_tombstones_win: bool,
+    /// A member that is already down when gossip first names it enters the layout.
+    pub dead_newcomers_are_placed: bool,
     /// A restarted node waits for a dead member whose data was re-replicated, if any layout names it.
     pub replaced_members_are_awaited: bool,
     /// Heartbeats restart `await-members-s` only if the node knows their sender and its cluster.

@@ -180,7 +180,10 @@ fn is_congested(peer: &Peer, now: Instant) -> bool {
 /// Starts and ends accusations, and returns the probes to send. Call it every [`PROBE_EVERY`].
 #[must_use]
 pub fn review(view: &ClusterView, now: Instant) -> Vec<DueProbe> {
-    let others = || (0..view.members().len() as u16).filter(|member| *member != view.me());
+    let others = || {
+        (0..view.members().len() as u16)
+            .filter(|member| *member != view.me() && !view.member(*member).has_left())
+    };
     let lateness = |member: u16| &view.member(member).peer.lateness;
     // A cause that all members share reaches one of them first, so the others count as soon as they begin to be late.
     let wrong = |member: &u16| {
@@ -225,14 +228,14 @@ fn share_of(view: &ClusterView, one_in: usize) -> usize {
 /// Whether this node should eject itself now.
 #[must_use]
 pub fn should_be_ejected(view: &ClusterView, now: Instant) -> bool {
-    let members = view.members();
-    if members.iter().any(|member| member.state != MemberState::Alive) {
+    let members = || (0..).zip(view.members()).filter(|(_, member)| !member.has_left());
+    if members().any(|(_, member)| member.state != MemberState::Alive) {
         return false;
     }
-    let others = || members.iter().enumerate().filter(|(index, _)| *index != usize::from(view.me()));
+    let others = || members().filter(|(index, _)| view.me() != *index);
     let ejected = others().filter(|(_, member)| member.peer.member_status().ejected).count();
     let accusers = others().filter(|(_, member)| member.peer.lateness.accuses_me(now)).count();
-    let accusers_min = if members.len() < ACCUSERS_TWO_FROM { 1 } else { 2 };
+    let accusers_min = if members().count() < ACCUSERS_TWO_FROM { 1 } else { 2 };
     ejected < share_of(view, EJECTED_SHARE) && accusers_min <= accusers
 }
 

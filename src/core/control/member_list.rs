@@ -1,6 +1,7 @@
 //! Stores the member list, and restores it in the next process. See "Stored members" in docs/internals/membership.md.
 //!
 //! Invariant: a restart changes no member's standing, so `health`, `forget` and tombstone GC still see the same members.
+//! Where the stored lists differ, the later generation of a member wins.
 //!
 //! The records of dead members return to gossip only at the join. Until then they may be outdated: a seed that they call dead
 //! must still be asked for hints, and another cluster at such an address must not make this node count as refused.
@@ -36,6 +37,7 @@ impl Control {
     pub(super) fn identity_to_store(&self) -> StoredIdentity {
         let (mut members, mut tombstones, mut former) = (Vec::new(), Vec::new(), self.dead.pending.clone());
         for &Known { name, state, standing } in self.membership.known().values() {
+            let name = self.membership.latest_name(name);
             let is_in = |layout: &Layout| layout.ids().contains(&name.id);
             match standing {
                 Standing::Seed | Standing::Withdrawn => {}
@@ -47,7 +49,7 @@ impl Control {
                         || !self.layouts.is_founded()
                         || is_in(self.layouts.current())
                     {
-                        members.push(Name { generation: 0, ..name });
+                        members.push(name);
                     } else if self.layouts.previous().iter().any(is_in) && !self.is_replaced(name.id) {
                         former.push((name, Departure::Removed));
                     } else {
@@ -73,9 +75,10 @@ impl Control {
             directory: self.identity.directory,
             mode: self.identity.mode,
             separate_cluster: self.identity.separate_cluster.clone(),
-            members,
+            members: members.iter().map(|name| Name { generation: 0, ..*name }).collect(),
             forgotten: tombstones.into_iter().map(|(name, _)| name).collect(),
             former,
+            generations: members.iter().map(|name| name.generation).collect(),
         }
     }
 
@@ -99,6 +102,10 @@ impl Control {
     }
 
     fn recall_former_members(&mut self, now: Instant, persisted: &PersistedState) {
+        if !inject!(self.node.replica(), outdated_tombstones_win) {
+            self.membership
+                .recall_generations(persisted.identity.iter().flat_map(StoredIdentity::last_names));
+        }
         // A seed that never started has no record, and neither has a dead member in the log of an older release.
         let placed: VecSet<MemberId> = persisted.layouts().into_iter().flatten().collect();
         self.dead.replaced =
@@ -116,8 +123,18 @@ impl Control {
         }
     }
 
-    /// Lists the dead members of the previous process as down since their last contact. Call it at the join.
+    /// Lists the dead members of the previous process as down since their last contact. Call it from the join on.
     pub(super) fn list_dead_members(&mut self, now: Instant) {
+        if self.dead.pending.is_empty() {
+            return;
+        }
+        // An older release would take a record that it lacks for a new failure, and place that member again.
+        let (view, known) = (self.node.view(), self.membership.known());
+        let mut alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
+        if alive.any(|member| (1..FORMER_MEMBERS_SINCE).contains(&member.peer.newest_frames())) {
+            self.dead.pending.retain(|(name, _)| known.get(&name.id).is_none_or(|it| it.standing.is_guess()));
+            return;
+        }
         let (contacts, time) = (self.node.metadata.persisted().departed, self.node.clock().time_at(now));
         let names = std::mem::take(&mut self.dead.pending).into_iter().map(|(name, _)| name);
         let down_since = |id: MemberId| match contacts.get(&id) {

@@ -93,6 +93,7 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
             members: Vec::new(),
             forgotten: Vec::new(),
             former: Vec::new(),
+            generations: Vec::new(),
         });
         let mut claim = Claim::new(&config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
         assert_eq!(claim.tick(BEGIN, &mut sends), None);

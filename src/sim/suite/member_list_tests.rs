@@ -12,7 +12,15 @@ use violet_link::Settings;
 fn bugs_of_full_restarts_are_found() {
     let none = Bugs::default();
     let not_recalled = Bugs { former_members_are_not_recalled: true, ..none };
+    let outdated = Bugs { outdated_tombstones_win: true, ..none };
     for (bugs, scenario) in [
+        (outdated, include_str!("../scenarios/former_left_and_back.txt")),
+        (outdated, include_str!("../scenarios/former_forgotten_and_back.txt")),
+        (Bugs { dead_newcomers_are_placed: true, ..none }, include_str!("../scenarios/former_late.txt")),
+        (
+            Bugs { unknown_loaders_are_not_awaited: true, ..none },
+            include_str!("../scenarios/slow_replay_newcomer.txt"),
+        ),
         (not_recalled, include_str!("../scenarios/former_dead.txt")),
         (not_recalled, include_str!("../scenarios/former_left.txt")),
         (not_recalled, include_str!("../scenarios/former_strict.txt")),

@@ -80,6 +80,8 @@ pub struct Membership {
     /// The seed addresses, each with the latest generation seen there; 0 = none.
     seeds: VecMap<SocketAddr, Generation>,
     known: VecMap<MemberId, Known>,
+    /// See [`Membership::recall_generations`].
+    stored: VecMap<MemberId, Name>,
     has_own_ids: bool,
     changes: u64,
     /// `known` may be behind foca.
@@ -136,6 +138,7 @@ impl Membership {
             first_start: name.generation,
             cluster: 0,
             known: known.collect(),
+            stored: VecMap::new(),
             seeds,
             has_own_ids: name.has_own_id(),
             changes: 0,

@@ -203,12 +203,32 @@ impl Membership {
         self.changes += 1;
     }
 
+    /// Records the last names that the previous process knew. A tombstone of an earlier generation is outdated.
+    pub fn recall_generations(&mut self, names: impl IntoIterator<Item = Name>) {
+        self.stored.extend(names.into_iter().map(|name| (name.id, name)));
+    }
+
+    /// The later of this name and the one that the previous process knew.
+    #[must_use]
+    pub fn latest_name(&self, name: Name) -> Name {
+        self.stored.get(&name.id).copied().filter(|it| name.generation < it.generation).unwrap_or(name)
+    }
+
+    /// Supersedes each outdated tombstone with a Down record, which also corrects the node that stored it.
+    fn refute_tombstones(&mut self, now: Instant) {
+        let tombstones =
+            self.others().filter(|record| Standing::of(record).is_gone()).map(|record| *record.id());
+        let later = tombstones.filter_map(|name| Some(self.latest_name(name)).filter(|it| *it != name));
+        let records: Vec<_> = later.map(|name| Member::new(name, 0, State::Down)).collect();
+        if !records.is_empty() {
+            self.believe(now, records, &mut Vec::new());
+        }
+    }
+
     /// Gossips the Down records of the previous process again, each with the time since which its member is down. It skips
     /// the members that gossip has alive or in a later generation.
     pub fn recall_dead(&mut self, now: Instant, mut dead: Vec<(Name, Instant)>) {
-        // A node that forgets a member without knowing its generation makes a tombstone that any record would supersede.
-        let is_forgotten = |it: &Known| it.standing == Standing::Forgotten && it.name.generation == 1;
-        dead.retain(|(name, _)| !self.is_active(name) && !self.known.get(&name.id).is_some_and(is_forgotten));
+        dead.retain(|(name, _)| !self.is_active(name));
         if dead.is_empty() {
             return;
         }
@@ -232,7 +252,7 @@ impl Membership {
     ) {
         self.refresh(now);
         let is_due = |known: &&Known| known.state != MemberState::Alive && known.standing != standing;
-        if let Some(&Known { name, .. }) = self.known.get(&id).filter(is_due) {
+        if let Some(name) = self.known.get(&id).filter(is_due).map(|known| self.latest_name(known.name)) {
             self.apply_tombstone(now, Name { generation: name.generation + 1, ..name }, standing, sends);
         }
     }
@@ -283,6 +303,7 @@ impl Membership {
 
     /// Brings the list in line with foca's records.
     pub(super) fn refresh(&mut self, now: Instant) {
+        self.refute_tombstones(now);
         self.dirty = false;
         self.refresh_at = now + REFRESH_EVERY;
         let (records, mut has_newcomers): (Vec<Member<Name>>, _) = (self.others().cloned().collect(), false);

@@ -9,7 +9,7 @@
 use super::Metadata;
 use crate::cluster::MemberState;
 use crate::cluster::membership::Name;
-use crate::ids::MemberId;
+use crate::ids::{Generation, MemberId};
 use crate::peer::greeting::IdMode;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -34,6 +34,18 @@ pub struct StoredIdentity {
     /// The rest of the member list. It is encoded at the end of the entry, where older releases ignore it.
     #[serde(skip)]
     pub former: Vec<(Name, Departure)>,
+    /// The last generation of each of `members`, encoded after `former`. Empty if an older release wrote the entry.
+    #[serde(skip)]
+    pub generations: Vec<Generation>,
+}
+
+impl StoredIdentity {
+    /// The current and former members, each with its last generation.
+    pub(crate) fn last_names(&self) -> impl Iterator<Item = Name> {
+        let members = self.members.iter().zip(&self.generations);
+        let members = members.map(|(name, &generation)| Name { generation, ..*name });
+        members.chain(self.former.iter().map(|(name, _)| *name))
+    }
 }
 
 /// The standing of a listed member that is neither alive nor placed. Its last contact is in
@@ -82,24 +94,22 @@ impl Metadata {
         if !alive.is_empty() {
             return (NOT_YET, format!("{text} is not down; use leave to remove a running member"));
         }
-        if let Some((id, address)) = self.unlisted_absence(id, address) {
-            self.to_forget.lock().insert(id, address);
+        // The log of an older release has only the ID of a dead member.
+        let id = address.map_or(id, MemberId::of);
+        let (is_absent, mode) =
+            self.read(|it| (it.departed.contains_key(&id), it.identity.as_ref().map(|stored| stored.mode)));
+        if is_absent && view.index_of(id).is_none() && !inject!(self.replica, unlisted_absences_stay) {
+            // The oldest releases cannot decode a name whose ID does not derive from its address.
+            if address.is_none() && mode == Some(IdMode::Derived) {
+                return (NOT_YET, format!("a member may run early 0.1.0; forget {text} by its address"));
+            }
+            self.to_forget.lock().insert(id, address.unwrap_or(SocketAddr::from(([0; 4], 0))));
             (DONE, format!("forgot member {id}"))
         } else if self.persisted.lock().forgotten().any(|name| is_meant(name.id, name.address)) {
             (DONE, format!("{text} was already forgotten"))
         } else {
             (UNKNOWN, format!("{text} is not a known member; stats lists those that are down"))
         }
-    }
-
-    /// Finds an absent member of which only the ID is known, as in the log of an older release, and an address for its tombstone.
-    fn unlisted_absence(&self, id: MemberId, address: Option<SocketAddr>) -> Option<(MemberId, SocketAddr)> {
-        let id = address.map_or(id, MemberId::of);
-        // The oldest releases cannot decode a name whose ID does not derive from its address.
-        let address = address.or(self.needs_own_ids().then_some(SocketAddr::from(([0; 4], 0))))?;
-        let is_unlisted =
-            self.view.load().index_of(id).is_none() && !inject!(self.replica, unlisted_absences_stay);
-        (is_unlisted && self.persisted.lock().departed.contains_key(&id)).then_some((id, address))
     }
 
     /// The members to forget since the last call.

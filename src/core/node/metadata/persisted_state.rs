@@ -4,7 +4,7 @@
 //!
 //! The entry has grown by appending, so that older releases can ignore what they do not know: first an extension with
 //! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush, the
-//! unreplicated writes, the gaps and the former members.
+//! unreplicated writes, the gaps, the former members and the members' generations.
 
 use super::identity::{Departure, StoredIdentity};
 use super::{Metadata, ReceivedLayouts, is_back};
@@ -146,7 +146,7 @@ impl PersistedState {
             let (unreplicated, rest) = postcard::take_from_bytes(rest).ok().unzip();
             let (resumed_at, rest) = postcard::take_from_bytes(rest.unwrap_or_default()).unwrap_or_default();
             let (gaps, rest) = postcard::take_from_bytes(rest).ok().unzip();
-            let former = postcard::from_bytes(rest.unwrap_or_default()).unwrap_or_default();
+            let (former, generations) = postcard::from_bytes(rest.unwrap_or_default()).unwrap_or_default();
             let pairs = departed
                 .as_chunks::<8>()
                 .0
@@ -165,7 +165,7 @@ impl PersistedState {
                 swept,
                 incomplete: PartitionSet::from_bytes(incomplete),
                 extension,
-                identity: identity.map(|identity| StoredIdentity { former, ..identity }),
+                identity: identity.map(|identity| StoredIdentity { former, generations, ..identity }),
                 floors,
                 flush_schedule,
                 unreplicated,
@@ -252,7 +252,9 @@ impl Metadata {
                     .and_then(|it| postcard::to_extend(&persisted.gaps.clone().unwrap_or_default(), it));
             }
             if FORMER_MEMBERS_SINCE <= self.link.key().newest() {
-                extension = extension.and_then(|it| postcard::to_extend(persisted.former(), it));
+                let generations = persisted.identity.as_ref().map_or(&[][..], |stored| &stored.generations);
+                extension =
+                    extension.and_then(|it| postcard::to_extend(&(persisted.former(), generations), it));
             }
             self.replica.note(&Entry::Cluster {
                 name: persisted.cluster,
