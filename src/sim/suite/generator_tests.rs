@@ -37,7 +37,7 @@ fn a_sample_of_scripts_loses_and_revives_nothing() {
 #[test]
 fn every_fault_meets_every_mode_with_and_without_memory_pressure_and_sites() {
     let scripts: Vec<_> = runs("scripts", 10_000).map(|options| text_of(&options)).collect();
-    for mode in ["consistency=strict", "backups=", "write-rule=", "values=disk", "=+4s", "release=a5e218e"] {
+    for mode in ["consistency=strict", "backups=", "write-rule=", "values=disk", "=+", "release=a5e218e"] {
         for fault in [
             "crash",
             "power",
