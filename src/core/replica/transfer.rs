@@ -296,12 +296,6 @@ impl Pull {
         }
     }
 
-    /// Whether a value of the source, whose key is missing here, was here once.
-    fn was_deleted(&mut self, partition: u16, time: u64) -> bool {
-        let transfer = self.partitions.get_mut(&partition).filter(|transfer| time <= transfer.deleted_until);
-        transfer.map(|transfer| transfer.has_deleted_values = true).is_some()
-    }
-
     fn lacks(&mut self, replica: &Replica, listed: &Listed) -> bool {
         let time = listed.version.time;
         if time <= replica.eviction.floor() {
@@ -322,7 +316,7 @@ impl Pull {
                 }
                 !is_collected
             }
-            None => !self.was_deleted(listed.partition, time),
+            None => !self.was_deleted(replica, listed.partition, &listed.key, time),
         }
     }
 
@@ -407,15 +401,16 @@ impl Pull {
     /// Applies the records of a response and returns how many of the requested items it finishes.
     fn apply(&mut self, replica: &Replica, bytes: &[u8]) -> Option<usize> {
         replica.expect_copies(bytes, self.latest.as_ref())?;
+        let has_retained = 0 < replica.retained.count();
         transfer::records(bytes, |record| {
             let Copied { partition, key, version, value, is_set: is_structured } = *record;
             let form = Form::of(is_structured, value);
             let is_covered =
                 self.partitions.get(&partition).is_some_and(|it| version.time <= it.deleted_until);
-            if is_covered
+            if (is_covered || has_retained)
                 && value.is_some()
                 && replica.meta(partition, &key).is_none()
-                && self.was_deleted(partition, version.time)
+                && self.was_deleted(replica, partition, &key, version.time)
             {
                 return;
             }
@@ -436,6 +431,23 @@ impl Pull {
                 WriteOutcome::BelowWipe(_) => self.note_wiped(partition, value.is_some()),
             }
         })
+    }
+
+    /// Whether a receipt or a retained tombstone shows that a value of the source, whose key is missing here, was deleted. If so, the
+    /// source is told to prune. Behind one cut link, neither of the two nodes may have noticed an absence.
+    fn was_deleted(&mut self, replica: &Replica, partition: u16, key: &Key, time: u64) -> bool {
+        let Some(transfer) = self.partitions.get_mut(&partition) else { return false };
+        let has_tombstone = |source: &Statement| {
+            let retained = replica.retained.of(key.as_bytes());
+            time < retained.time
+                && !source.may_have_loaded_since(partition, retained.at)
+                && !replica.may_have_loaded_since(partition, retained.at)
+        };
+        let was_deleted = time <= transfer.deleted_until
+            || (self.latest.as_ref().is_some_and(has_tombstone)
+                && !inject!(replica, deleted_values_are_copied_back));
+        transfer.has_deleted_values |= was_deleted;
+        was_deleted
     }
 }
 

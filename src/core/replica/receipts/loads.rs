@@ -53,6 +53,13 @@ impl Loads {
     }
 }
 
+impl Statement {
+    /// Whether a value of the member's copy may have been loaded at this checkpoint or later.
+    pub(in crate::replica) fn may_have_loaded_since(&self, partition: u16, since: Checkpoint) -> bool {
+        self.loads(partition).is_none_or(|loads| since <= loads.until)
+    }
+}
+
 impl Book {
     /// Whether a member knows of all loads into a partition that this node does. Otherwise its lineage claims too much.
     pub(super) fn shares_loads_with(&self, theirs: &Statement, partition: u16) -> bool {
