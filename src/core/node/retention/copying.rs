@@ -17,7 +17,7 @@ use std::ops::Range;
 const LIST_RETAINED: u8 = 44;
 /// One request is in flight at a time, and no other component uses this ticket.
 const TICKET: u64 = 1 << 60;
-/// The entries that a source visits for one response, of at most 140 KB.
+/// The entries that a source visits for one response, of at most 150 KB.
 const ENTRIES_PER_PAGE: usize = 4_096;
 
 /// The members to copy from.

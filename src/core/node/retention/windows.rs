@@ -6,7 +6,7 @@ use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The most open windows. Opening another closes the one that opened first.
+/// The most open windows. Opening another closes the one that was least recently opened or widened.
 const WINDOWS_MAX: usize = 256;
 /// A window closes once its member has been in sync for this long. It has then noticed its absence, and has new receipts.
 const IN_SYNC_FOR: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ struct Window {
     in_sync_since: Option<Instant>,
 }
 
-/// The windows in the order in which they opened.
+/// The windows in the order in which they were last opened or widened.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Windows(Vec<Window>);
 

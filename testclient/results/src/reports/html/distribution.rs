@@ -12,7 +12,7 @@ use crate::words;
 
 /// The points plotted per "nine" of the percentile axis, such as from p90 to p99.
 const POINTS_PER_NINE: u32 = 16;
-/// The limit of the percentile axis: seven nines, or one request in ten million.
+/// The limit of the percentile axis: seven nines, or one request in ten million. No run has the requests for more.
 const NINES_MAX: f64 = 7.0;
 const WIDTH: f64 = 380.0;
 const HEIGHT: f64 = 270.0;
