@@ -1,20 +1,18 @@
 //! The bulk transport: a non-blocking TCP event loop on the node's port, for partition transfer and anti-entropy.
 //! Invariant: no connection blocks the thread.
 //!
-//! One thread, `v-bulk`, has the listening socket and all connections, none of which ever blocks it.
-//! [`answering`] is the side that others connect to, [`asking`] the one that connects. A connection is a
-//! [`pipe`] with a conversation ([`crate::peer::bulk`]) on it, a step it is at, and a deadline for that
-//! step. The controller puts its requests in a bounded channel, and takes each one's outcome from another
-//! ([`BulkLine`]); while that is full, no more responses are read. Others' requests are worked off here,
-//! by [`BulkPlane::answer`]: this is never the request path, and may take its time.
+//! One thread, `v-bulk`, owns the listening socket and all connections. [`answering`] is the server side and [`asking`]
+//! the client side. A connection is a [`pipe`] with its protocol state ([`crate::peer::bulk`]), its current step, and a
+//! deadline for that step. The controller puts its requests in a bounded channel, and takes their outcomes from another
+//! ([`BulkLine`]); while that is full, no more responses are read. Incoming requests run on this thread, in
+//! [`BulkPlane::answer`], which is off the request path and may be slow.
 //!
-//! A member that does not read its response, or trickles, stops only itself, and only until its deadline. A connection
-//! at rest keeps no buffers. A stranger's connection has the memory of one TLS handshake, until another needs its place.
+//! A member that does not read its response, or sends slowly, stalls only itself, and only until its deadline. An idle
+//! connection keeps no buffers. An unauthenticated one holds the memory of one TLS handshake, until another displaces it.
 //!
 //! A connection that carries frames is authenticated here, and then moves to the thread of the [`streams`].
 //!
-//! Deliberately not here: asking again (the control plane knows whether that makes sense), and what
-//! requests mean.
+//! Deliberately not here: retries (the control plane knows whether they make sense), and the meaning of requests.
 
 mod answering;
 mod asking;
@@ -49,11 +47,11 @@ use std::thread::JoinHandle;
 pub(super) use streams::Streams;
 use violet_client::Refusal;
 
-/// Requests on their way from the controller.
+/// The capacity of the request channel from the controller.
 const ASKS_PASSED_ON_MAX: usize = 128;
-/// Outcomes on their way to the controller; each may be as large as a frame.
+/// The capacity of the outcome channel to the controller. Each outcome may be as large as a frame.
 const OUTCOMES_PASSED_ON_MAX: usize = 16;
-/// Longest sleep; nothing depends on it.
+/// The longest poll timeout. Correctness does not depend on it.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The buffer for hellos, frame headers and one TLS record. Unencrypted bodies are read in place.
 const SCRATCH_BYTES: usize = 16 * 1024;
@@ -61,15 +59,15 @@ const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
 const CONNECTIONS_FROM: usize = 2;
 
-/// What is behind the transport: the node, or a stand-in that a test has planned.
+/// The handler behind the transport: the node, or a test double.
 pub(super) trait BulkPlane: Send + Sync + 'static {
-    /// Whether this is another member of the cluster, or whoever else may ask.
+    /// Whether this ID may send requests, as another member or a client program.
     fn is_member(&self, id: MemberId) -> bool;
     /// Whether connections to this member use TLS.
     fn encrypts_for(&self, member: MemberId) -> bool;
     /// Whether a credential admits a connection from this address, and permits a request.
     fn admit(&self, source: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal>;
-    /// What an address suggests before its connection has authenticated.
+    /// The priority of an unauthenticated connection, judged by its source address.
     fn standing(&self, _source: IpAddr) -> Standing {
         Standing::Client
     }
@@ -83,7 +81,7 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn on_frame_stream(&self, _from: MemberId, _pipe: pipe::Pipe) {}
     /// Takes a frame from a member of an older release, whose own tag is yet to be verified; `false` if the sender may not send one.
     fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool;
-    /// Appends the response to a request; `false` when the request has no meaning.
+    /// Appends the response to a request. Returns `false` if the request is malformed.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
     /// If the response just made must wait for an fsync, requests one and returns the log offset that it must cover.
     fn begin_commit(&self, from: MemberId, request: &[u8]) -> Option<u64>;
@@ -91,17 +89,17 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn is_durable(&self, offset: u64) -> bool;
 }
 
-/// How long the other side may take for what.
+/// The timeouts of a bulk connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Times {
-    /// For a connection to be there.
+    /// The TCP connect timeout.
     pub(super) connect: Duration,
-    /// For hello and proof.
+    /// The timeout for the hello and the proof of the key.
     pub(super) handshake: Duration,
-    /// For a whole frame from its first byte on, either way; and for a response to begin.
+    /// The timeout for sending or receiving a frame, from its first byte, and for a response to begin.
     pub(super) transfer: Duration,
-    /// For the next request. The asker hangs up earlier, so that it never asks while the answerer is
-    /// hanging up.
+    /// How long the server side waits for the next request. The client side closes earlier, so that no request races with
+    /// the server's close.
     pub(super) idle: Duration,
 }
 
@@ -130,14 +128,14 @@ pub(super) struct Identity {
     pub(super) requires_tls: bool,
 }
 
-/// What became of a request.
+/// The result of a request: its response, or `None` if it failed.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) ticket: u64,
     pub(super) response: Option<Vec<u8>>,
 }
 
-/// The controller's end.
+/// The controller's handle for sending bulk requests and collecting their outcomes.
 #[derive(Debug)]
 pub(super) struct BulkLine {
     asks: flume::Sender<BulkAsk>,
@@ -153,8 +151,8 @@ impl BulkLine {
         Ok(())
     }
 
-    /// The outcomes that are there, no more than fit in the channel at once. (For those that come
-    /// meanwhile the controller is woken again.)
+    /// Takes the waiting outcomes, up to the channel's capacity. Outcomes that arrive meanwhile wake the controller
+    /// again.
     pub(super) fn outcomes(&self) -> Vec<Outcome> {
         let outcomes: Vec<_> = self.outcomes.try_iter().take(OUTCOMES_PASSED_ON_MAX).collect();
         if !outcomes.is_empty() {
@@ -179,7 +177,7 @@ pub(super) struct Bulk {
 }
 
 impl Bulk {
-    /// Ends and joins the thread. What was being asked gets no outcome any more.
+    /// Stops and joins the thread. Requests in flight get no outcome.
     pub(super) fn stop(self) {
         self.stop.store(true, Ordering::Release);
         // A failed wake-up only delays the end until the thread's sleep is over.
@@ -188,7 +186,7 @@ impl Bulk {
     }
 }
 
-/// What the thread is made of.
+/// The arguments of [`start`].
 pub(super) struct Parts<P> {
     pub(super) acceptor: Acceptor,
     pub(super) plane: Arc<P>,
@@ -224,7 +222,7 @@ pub(super) fn start<P: BulkPlane>(parts: Parts<P>) -> io::Result<(Bulk, BulkLine
     Ok((Bulk { stop, waker, thread }, line))
 }
 
-/// What both sides work with.
+/// The state that all connections of one thread share, inbound and outbound.
 struct Tools {
     registry: Registry,
     clock: Clock,
@@ -232,9 +230,9 @@ struct Tools {
     times: Times,
     identity: Identity,
     scratch: Box<[u8]>,
-    /// Connections that can go on, besides those of which the poll tells.
+    /// The connections that are due for a turn, with or without a poll event.
     ready: VecDeque<Token>,
-    /// Tokens are never used again, so that nothing late is taken for something new.
+    /// The last token issued. Tokens are never reused, so a late event cannot reach a new connection.
     tokens_given: usize,
 }
 
@@ -273,7 +271,7 @@ impl Tools {
     }
 }
 
-/// `None` when the system has no randomness, and then there can be no connection.
+/// A random nonce for a handshake. `None` if the system's generator fails, which fails the connection.
 pub(super) fn new_nonce() -> Option<[u8; NONCE_BYTES]> {
     let mut nonce = [0; NONCE_BYTES];
     SysRng.try_fill_bytes(&mut nonce).ok()?;
@@ -283,9 +281,9 @@ pub(super) fn new_nonce() -> Option<[u8; NONCE_BYTES]> {
 /// Whether a connection can go on at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
-    /// The poll will tell when.
+    /// The connection must wait for an event.
     Waits,
-    /// It can, but others come first.
+    /// The connection may have more work, but yields to the others.
     MayGoOn,
 }
 
@@ -298,7 +296,7 @@ enum End {
     ClientStream,
     /// It is the stream of a member, which has authenticated.
     FrameStream(MemberId),
-    /// Not of a member, or changed on the way.
+    /// Authentication failed, the data was altered in transit, or a response was unsolicited.
     Forged,
     /// Its TLS handshake named a key that this side does not have.
     WrongKey,
@@ -314,15 +312,15 @@ enum End {
     Unproven,
     /// Too long a frame.
     TooLarge,
-    /// Authentic, but no member.
+    /// The sender has a valid key, but is not a member.
     Unknown,
-    /// Its member has too many connections.
+    /// The sender has too many connections.
     Full,
-    /// A request without meaning.
+    /// A request or frame was invalid.
     Malformed,
-    /// Too slow.
+    /// A step missed its deadline.
     TimedOut,
-    /// The answer ended in a panic.
+    /// The request handler panicked.
     Panicked,
 }
 
@@ -342,7 +340,7 @@ impl End {
         }
     }
 
-    /// Its cause, if the operator should know it.
+    /// The reason to log, if the operator should know it.
     fn cause(self) -> Option<&'static str> {
         match self {
             Self::WrongKey => Some("it has the wrong cluster key or backup key"),

@@ -30,13 +30,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use violet_client::Refusal;
 
-/// Above so many proven ones, the members' connections that have been idle for longest are closed.
+/// Above this many authenticated connections, the members' longest idle ones are closed.
 const IDLE_KEPT_MAX: usize = 32;
-/// Proven connections of one member. It needs one; others may be left over from its last start, and make room.
+/// The most authenticated connections of one member. It needs one; others may be left from its last run, and are
+/// displaced.
 pub(super) const INBOUND_PER_MEMBER_MAX: usize = 4;
-/// Proven connections of all clients together: `dump` and `load` open several each.
+/// The most authenticated connections of all clients together. `dump` and `load` open several each.
 const INBOUND_OF_PROGRAMS_MAX: usize = 24;
-/// Connections with a request or a response in memory, apart from responses that wait or waited for an fsync.
+/// The most connections with a request or response in memory, apart from responses that wait or waited for an fsync.
 pub(super) const WORKING_MAX: usize = 16;
 /// How often the durable offset is read while a response is held.
 const FSYNC_POLL_EVERY: Duration = Duration::from_millis(1);
@@ -64,16 +65,16 @@ struct Inbound {
     step: Step,
     address: SocketAddr,
     arrival: Arrival,
-    /// The member, once proven.
+    /// The sender's ID, once it has authenticated.
     from: Option<MemberId>,
-    /// A request is there as a whole.
+    /// A complete request has been received and awaits its answer.
     has_request: bool,
     /// Its first request has begun.
     has_asked: bool,
 }
 
 impl Inbound {
-    /// Whether it is a member's, and has done its work. A member reconnects when it has more.
+    /// Whether this is a member's idle connection that has served a request. The member reconnects when it has more.
     fn is_spare(&self) -> bool {
         self.step == Step::Idle && self.has_asked && self.from != Some(MemberId::PROGRAM)
     }
@@ -100,7 +101,7 @@ pub(super) struct Answering<P> {
     connections: BTreeMap<Token, Inbound>,
     working: usize,
     in_line: VecDeque<Token>,
-    /// The response that is being made; its memory is used again.
+    /// The reused buffer in which responses are built.
     response: Vec<u8>,
 }
 
@@ -173,7 +174,7 @@ impl<P: BulkPlane> Answering<P> {
         self.plane.answer(ask.member, &ask.request, &mut response).then_some(response)
     }
 
-    /// Goes on with a connection as far as it can now, or until one request is done.
+    /// Advances a connection until it must wait or one request is done.
     pub(super) fn drive(&mut self, token: Token, tools: &mut Tools) {
         let Some(mut inbound) = self.connections.remove(&token) else { return };
         match self.go_on(token, &mut inbound, tools) {
@@ -198,7 +199,7 @@ impl<P: BulkPlane> Answering<P> {
         self.connections.insert(token, inbound);
     }
 
-    /// When the next connection is too late, or held responses are checked again.
+    /// When the next connection times out, or held responses are checked again.
     pub(super) fn next_deadline(&self, now: Instant) -> Instant {
         let deadline = |inbound: &Inbound| {
             if matches!(inbound.step, Step::Held(_)) { now + FSYNC_POLL_EVERY } else { inbound.pipe.deadline }
@@ -217,7 +218,7 @@ impl<P: BulkPlane> Answering<P> {
         }
     }
 
-    /// Closes connections that are too late.
+    /// Closes the connections that have timed out.
     pub(super) fn expire(&mut self, tools: &mut Tools) {
         let now = tools.now();
         while let Some((token, _)) = self.connections.iter().find(|(_, inbound)| inbound.pipe.deadline <= now)
@@ -286,14 +287,14 @@ impl<P: BulkPlane> Answering<P> {
         Ok(())
     }
 
-    /// After a change of layout, many members connect. Those that are done give their memory back.
+    /// Closes members' idle connections beyond [`IDLE_KEPT_MAX`] to free memory. Many connect after a layout change.
     fn close_spare(&mut self, tools: &mut Tools) {
         while IDLE_KEPT_MAX <= self.connections.len() - self.unproven().count()
             && self.close_oldest(Inbound::is_spare, End::Closed, tools)
         {}
     }
 
-    /// Decides about an asker that has proven that it has a key.
+    /// Admits or refuses a connection that has just authenticated.
     fn admit(&mut self, inbound: &mut Inbound, tools: &mut Tools) -> Result<(), End> {
         inbound.check(&*self.plane, None)?;
         let from = inbound.pipe.talk().peer().expect("a proof comes after the hello").sender;
@@ -333,7 +334,7 @@ impl<P: BulkPlane> Answering<P> {
     fn answer(&mut self, inbound: &mut Inbound, tools: &mut Tools) -> Result<(), End> {
         let from = inbound.from.expect("only a proven asker's requests are received");
         inbound.has_request = false;
-        // It may have left since it was admitted.
+        // The member may have left the cluster since it was admitted.
         if !self.plane.is_member(from) {
             return Err(End::Unknown);
         }
@@ -351,7 +352,7 @@ impl<P: BulkPlane> Answering<P> {
         self.response.clear();
         let Self { plane, response, .. } = self;
         let answer = AssertUnwindSafe(|| plane.answer(from, &request, response));
-        // What is shared behind the unwound stack is guarded by locks that unwinding has released.
+        // Shared state stays usable after a panic, because unwinding releases its locks.
         match catch_unwind(answer) {
             Ok(true) => inbound.pipe.say(&self.response)?,
             Ok(false) => return Err(End::Malformed),
@@ -367,7 +368,7 @@ impl<P: BulkPlane> Answering<P> {
         Ok(())
     }
 
-    /// The response is written.
+    /// Makes a connection idle after its response is written.
     fn rest(&mut self, inbound: &mut Inbound, tools: &mut Tools) {
         tools.count(Metric::BulkServed, 1);
         if inbound.is_working() {
@@ -377,7 +378,7 @@ impl<P: BulkPlane> Answering<P> {
         inbound.pipe.deadline = tools.now() + tools.times.idle;
     }
 
-    /// Lets the next one in line work.
+    /// Frees one of the [`WORKING_MAX`] places, and gives it to the next waiting connection.
     fn on_work_done(&mut self, tools: &mut Tools) {
         self.working -= 1;
         let deadline = tools.now() + tools.times.transfer;

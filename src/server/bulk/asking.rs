@@ -1,10 +1,10 @@
 //! The client side of the bulk transport: a bounded connection pool. Invariant: each member has at most one
 //! connection. Requests are pipelined on it, and answered in order.
 //!
-//! Requests wait at their member, in order. A connection is opened when the first one comes, and kept
-//! for a while after the last. When it breaks, everything that was asked of that member fails: the caller
-//! knows better whether and when to ask again. Only a connection that broke *between* requests is
-//! replaced in silence. When all [`OUTBOUND_MAX`] connections are busy, further members wait in line.
+//! Each member has a FIFO queue of requests. The first request opens a connection, which stays for a while after the
+//! last. If it breaks, all requests to that member fail, because the caller knows better whether and when to retry. Only
+//! a connection that broke *between* requests is replaced silently. When all [`OUTBOUND_MAX`] connections are busy,
+//! further members wait in line.
 
 use super::pipe::{Pipe, Protection};
 use super::{End, Outcome, Tools, Turn};
@@ -19,11 +19,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Connections to other members; each may have a response in memory.
+/// The most connections to other members. Each may have a response in memory.
 pub(super) const OUTBOUND_MAX: usize = 16;
-/// Requests that wait behind the one that is being answered, for each member.
+/// The most requests per member that wait behind the one being answered.
 pub(super) const ASKS_PER_MEMBER_MAX: usize = TRANSFERS_MAX + 8;
-/// Bytes of all requests that wait.
+/// The most bytes of queued requests, over all members.
 const ASKED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,11 +31,11 @@ enum Step {
     Connecting,
     /// The other side's hello is still to come.
     Greeting,
-    /// Nothing is being asked. (There was something before: connections are opened to ask.)
+    /// No request is in flight. An earlier one was, because only a request opens a connection.
     Idle,
     /// The response is still to come.
     Listening,
-    /// It is coming.
+    /// A part of the response has arrived.
     Receiving,
 }
 
@@ -43,20 +43,20 @@ struct Outbound {
     token: Token,
     pipe: Pipe,
     step: Step,
-    /// What is being asked.
+    /// The tickets of the requests in flight, oldest first.
     tickets: VecDeque<u64>,
     /// Bytes of a response have come since the last turn.
     has_heard: bool,
 }
 
-/// A member that is being asked something, or was lately.
+/// The request queue and the connection for one member.
 struct Asked {
     to: SocketAddr,
     queue: VecDeque<BulkAsk>,
     connection: Option<Outbound>,
 }
 
-/// Everything that this node asks of others.
+/// All outgoing requests and their connections.
 pub(super) struct Asking {
     /// An entry has a connection, or a place in `in_line`.
     members: BTreeMap<MemberId, Asked>,
@@ -67,7 +67,7 @@ pub(super) struct Asking {
     outcomes: Outcomes,
 }
 
-/// The way back to the controller.
+/// The channel that returns outcomes to the controller, and its backlog.
 struct Outcomes {
     channel: flume::Sender<Outcome>,
     controller: Arc<Waker>,
@@ -149,7 +149,7 @@ impl Asking {
         self.outcomes.unsent.is_empty()
     }
 
-    /// Passes outcomes on, and goes on reading if they had been too many.
+    /// Sends the backlog of outcomes. Once it is empty, resumes the connections that had stopped reading.
     pub(super) fn deliver(&mut self, tools: &mut Tools) {
         self.outcomes.deliver();
         if self.outcomes.unsent.is_empty() {
@@ -175,7 +175,8 @@ impl Asking {
         }
     }
 
-    /// Goes on with a connection as far as it can now, or until one response is there. Returns the member if it has sent any of it.
+    /// Advances a connection until it must wait or one response is complete. Returns the member if response bytes
+    /// arrived.
     pub(super) fn drive(&mut self, token: Token, tools: &mut Tools) -> Option<MemberId> {
         let member = self.tokens.get(&token).copied()?;
         let asked = self.members.get_mut(&member).expect("who has a connection is known");
@@ -190,12 +191,12 @@ impl Asking {
         has_heard.then_some(member)
     }
 
-    /// When the next connection is too late.
+    /// When the next connection times out.
     pub(super) fn next_deadline(&self) -> Instant {
         self.connections().map(|(_, connection)| connection.pipe.deadline).min().unwrap_or(Instant::FAR)
     }
 
-    /// Closes connections that are too late.
+    /// Closes the connections that have timed out.
     pub(super) fn expire(&mut self, tools: &mut Tools) {
         while let Some((member, step)) = self.late_one(tools.now()) {
             self.close(member, if step == Step::Idle { End::Closed } else { End::TimedOut }, tools);
@@ -232,7 +233,7 @@ impl Asking {
         let asked = self.members.get_mut(&member).expect("who has a connection is known");
         let connection = asked.connection.take().expect("it is being closed");
         self.tokens.remove(&connection.token);
-        // It has answered before and nothing was being asked, so nothing fails.
+        // The connection worked before and had no request in flight, so the queued requests get a new one.
         if connection.step == Step::Idle && !asked.queue.is_empty() {
             return self.in_line.push_back(member);
         }
@@ -242,7 +243,7 @@ impl Asking {
         self.give_up(member, tools);
     }
 
-    /// Fails everything that is still to be asked of a member.
+    /// Fails all queued requests to a member.
     fn give_up(&mut self, member: MemberId, tools: &Tools) {
         let Some(asked) = self.members.remove(&member) else { return };
         for ask in asked.queue {
@@ -299,7 +300,7 @@ impl Outbound {
                 self.on_heard(heard, outcomes, tools)?;
             }
             match (heard, self.step) {
-                // Others come first.
+                // Other connections get a turn after each response.
                 (Some(Heard::Frame), _) => return Ok(Turn::MayGoOn),
                 // In an idle connection nothing to read means that the other side has not hung up.
                 (Some(Heard::Hello), _) | (None, Step::Idle) if is_written || heard.is_some() => {
@@ -332,7 +333,7 @@ impl Outbound {
                 outcomes.conclude(ticket, Some(self.pipe.talk().take_frame()), tools);
                 self.take_step(if self.tickets.is_empty() { Step::Idle } else { Step::Listening }, tools);
             }
-            // It speaks without being asked.
+            // The other side has sent unsolicited data.
             (Heard::Part | Heard::Hello | Heard::Proof | Heard::Frame, _) => return Err(End::Forged),
         }
         Ok(())

@@ -50,7 +50,7 @@ impl From<io::Error> for End {
     }
 }
 
-/// A connection.
+/// One bulk connection: its socket, TLS session, protocol state and unsent output.
 pub(crate) struct Pipe {
     stream: TcpStream,
     tls: Option<Box<Tls>>,
@@ -62,12 +62,12 @@ pub(crate) struct Pipe {
     /// The first bytes, which tell TLS, plaintext and client streams apart.
     magic: Vec<u8>,
     carries_frames: bool,
-    /// When what is going on must be over.
+    /// When the current step times out.
     pub(super) deadline: Instant,
 }
 
 impl Pipe {
-    /// Takes a connection up; `None` when the system cannot watch it.
+    /// Wraps a socket and registers it with the poll. Returns `None` if that fails.
     pub(super) fn open(
         mut stream: TcpStream,
         talk: Conversation,
@@ -92,7 +92,7 @@ impl Pipe {
         })
     }
 
-    /// Whether a connection that was begun is there.
+    /// Whether the non-blocking connect has completed.
     pub(super) fn is_connected(&self) -> Result<bool, End> {
         if !matches!(self.stream.take_error(), Ok(None)) {
             return Err(End::Closed);
@@ -148,7 +148,7 @@ impl Pipe {
         self.carries_frames
     }
 
-    /// For its options.
+    /// The socket, for setting options.
     pub(super) fn socket(&self) -> SockRef<'_> {
         SockRef::from(&self.stream)
     }
@@ -158,12 +158,12 @@ impl Pipe {
         self.tls.as_ref().is_some_and(|tls| tls.has_backup_key())
     }
 
-    /// Says what is due after the other side's hello.
+    /// Queues the reply to the other side's hello.
     pub(super) fn greet(&mut self) {
         self.talk.greet(&mut self.out);
     }
 
-    /// Says a frame.
+    /// Queues a frame with this body.
     pub(super) fn say(&mut self, body: &[u8]) -> Result<(), End> {
         Ok(self.talk.seal(body, &mut self.out)?)
     }
@@ -195,12 +195,12 @@ impl Pipe {
             .map(|()| token)
     }
 
-    /// The conversation.
+    /// The connection's protocol state.
     pub(super) fn talk(&mut self) -> &mut Conversation {
         &mut self.talk
     }
 
-    /// Writes what was said; returns whether that is all.
+    /// Writes the queued output. Returns whether the kernel has taken all of it.
     pub(super) fn write(&mut self, tools: &Tools) -> Result<bool, End> {
         while self.written_bytes < self.out.len() + self.request.len() {
             let mut unwritten = &mut [IoSlice::new(&self.out), IoSlice::new(&self.request)][..];
@@ -229,7 +229,7 @@ impl Pipe {
         }
     }
 
-    /// Reads a piece; `None` when nothing is there.
+    /// Reads the next bytes and feeds them to the protocol. Returns `None` if the read would block.
     pub(super) fn read(&mut self, tools: &mut Tools) -> Result<Option<Heard>, End> {
         loop {
             let is_unidentified = self.tls.is_none() && self.magic.len() < MAGIC.len();

@@ -54,7 +54,7 @@ struct Common {
     arrivals: flume::Sender<(MemberId, Arrival)>,
 }
 
-/// The thread's end, before it starts.
+/// The stream thread's poll and receiving channel, until the thread starts.
 pub(crate) struct Inputs {
     common: Arc<Common>,
     poll: Poll,
@@ -157,7 +157,7 @@ impl Inputs {
     }
 }
 
-/// What both directions work with.
+/// The state that the inbound and outbound streams share.
 struct Driver {
     node: Arc<Node>,
     runner: Runner,

@@ -33,7 +33,7 @@ impl Outbound {
         self.connections.keys().copied()
     }
 
-    /// Reads the hello and the acknowledgements of a connection, if it is one of these. Returns its member.
+    /// Reads the hello and acknowledgements, if the token belongs to an outbound stream. Returns that stream's member.
     pub(super) fn receive(&mut self, token: Token, driver: &mut Driver) -> Option<MemberId> {
         let member = *self.members.get(&token)?;
         if let Err(end) = self.connections.get_mut(&member)?.receive(member, driver) {
