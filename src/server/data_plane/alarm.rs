@@ -1,11 +1,10 @@
 //! A lazily rearmed timer for the listener. Invariant: it may be armed for earlier than the next deadline, never
 //! later.
 //!
-//! A time-out given to every poll costs a hardware timer set and cancelled for every sleep, and a busy
-//! node sleeps a hundred thousand times a second. Its deadlines hardly ever come true: an operation
-//! sets one and is over long before it. So on Linux a timer stands beside the sockets and is left
-//! alone until it rings, unless an earlier deadline turns up; when it rings too early, the listener
-//! sets it anew. Elsewhere the poll's time-out serves.
+//! A timeout on every poll sets and cancels a hardware timer for every sleep, and a busy node sleeps a hundred thousand
+//! times a second. Its deadlines hardly ever expire, because operations finish long before them. So on Linux a timerfd is
+//! polled with the sockets, and is left alone until it fires, unless an earlier deadline appears. If it fires too early,
+//! the listener rearms it. Other systems use the poll's timeout.
 
 use crate::time::Instant;
 use mio::{Registry, Token};
@@ -20,7 +19,7 @@ pub(crate) const ALARM: Token = Token(usize::MAX - 1);
 pub(crate) struct Alarm {
     #[cfg(target_os = "linux")]
     timer: std::os::fd::OwnedFd,
-    /// When it will ring; `None` when it has.
+    /// When the timer will fire; `None` if it is not armed.
     set_for: Option<Instant>,
 }
 
@@ -29,7 +28,7 @@ impl Alarm {
     /// An alarm that is not set.
     ///
     /// # Errors
-    /// When the system has no timer for us.
+    /// If the timerfd cannot be created or registered.
     pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
         use std::os::fd::AsRawFd;
@@ -59,7 +58,7 @@ impl Alarm {
         }
     }
 
-    /// It has rung. Its count need not be read: each ring is told once.
+    /// Records that the timer has fired. The timerfd need not be read, because the poll is edge-triggered.
     pub(crate) fn rang(&mut self) {
         self.set_for = None;
     }
@@ -81,7 +80,7 @@ impl Alarm {
         Some(until.since(now))
     }
 
-    /// It has rung.
+    /// Records that the timer has fired.
     pub(crate) fn rang(&mut self) {
         self.set_for = None;
     }

@@ -180,7 +180,7 @@ impl JobChannel {
     }
 }
 
-/// Counts a datagram that is no gossip.
+/// Counts a non-gossip datagram as a peer's or a client's.
 pub(crate) fn count_arrival(bytes: &[u8], outbox: &Outbox) {
     outbox.count(if crate::is_peer(bytes) { Metric::PeerDatagrams } else { Metric::ClientDatagrams });
 }

@@ -38,7 +38,7 @@ struct Guard {
 }
 
 enum Layer {
-    /// The first byte decides.
+    /// Nothing has arrived yet. The first byte tells TLS from plaintext.
     Unknown {
         requires_tls: bool,
     },
@@ -97,7 +97,7 @@ impl ClientSocket {
         self.pending().map_or(Instant::FAR, |(_, since)| since + ADMISSION_TIME_MAX)
     }
 
-    /// Whether it must be closed at once.
+    /// Whether TLS or admission has failed, so that the socket must be closed at once.
     #[inline]
     pub(crate) fn has_failed(&self) -> bool {
         self.guard.as_ref().is_some_and(|guard| guard.has_failed)
@@ -114,7 +114,7 @@ impl ClientSocket {
         self.session().map_or(0, Session::held_bytes)
     }
 
-    /// How much to read for so much plaintext.
+    /// How many bytes to read from the socket for `wanted` bytes of plaintext.
     #[inline]
     pub(crate) fn read_bytes(&self, wanted: usize) -> usize {
         if self.session().is_some() { wanted.max(TLS_READ_BYTES_MIN) } else { wanted }
@@ -150,7 +150,7 @@ impl ClientSocket {
                     uninterrupted(|| stream.write_vectored(&parts))
                 }
                 (0, Some(session)) => {
-                    // The poll reports room for the rest, and a read that the client is gone.
+                    // The poll reports when the rest can be written, and the next read detects a client that is gone.
                     let _ = session.flush(stream);
                     return sent;
                 }

@@ -68,7 +68,7 @@ pub(crate) struct Connections {
     held_bytes_max: usize,
     /// With a pool of workers, the sockets are in this poll instead of the listener's.
     pub(crate) poll: Option<SharedPoll>,
-    /// A [drain] was requested, and it has ended.
+    /// Whether a [drain] was requested; `is_drained` is set when it has ended.
     is_draining: AtomicBool,
     is_drained: AtomicBool,
 }
@@ -87,7 +87,7 @@ pub(crate) struct Entry {
     is_queued: AtomicBool,
     deadline: AtomicU64,
     held_bytes: AtomicUsize,
-    /// The end of the hold on its output, or 0.
+    /// Until when the output is held back, in nanoseconds; 0 if it is not held.
     held_until: AtomicU64,
     /// The [weight](job_size::of_turn) of its last turn with input, which predicts the next.
     weight: AtomicUsize,
@@ -228,7 +228,7 @@ impl Connections {
             sent += self.write(entry, client, connection, now);
             connection.return_buffer(&mut scratch.lent);
             self.account(entry, held_bytes(client, connection));
-            // Only the caller can keep the outbox small.
+            // Only the caller can flush the outbox, so the turn ends once that has grown.
             if sends < outbox.sends().len() || !entry.can_proceed(connection, self.room()) {
                 break;
             }

@@ -21,7 +21,7 @@ pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// A drain in progress.
 pub(crate) struct Drain {
     started: Instant,
-    /// When [`Drain::check`] has work; far after the end.
+    /// When [`Drain::check`] is next due; `Instant::FAR` once the drain has ended.
     pub(crate) check_at: Instant,
     timeouts_before: u64,
 }
@@ -78,7 +78,7 @@ pub(crate) fn has_unsent(stream: &TcpStream) -> bool {
         && poll(&mut [PollFd::new(stream, PollFlags::OUT)], Some(&Timespec::default())) != Ok(1)
 }
 
-/// Other systems do not tell.
+/// Always `false`: unsent replies are detected only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn has_unsent(_: &TcpStream) -> bool {
     false

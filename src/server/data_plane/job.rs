@@ -38,25 +38,25 @@ const FETCH_LEASE: Duration = Duration::from_millis(20);
 /// Longest wait for the disk when a client ends the process.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(1);
 
-/// What listener and workers drive: the node, or a stand-in that a test has planned.
+/// The handler that the listener and the workers drive: the node, or a test double.
 pub(crate) trait DataPlane: std::marker::Send + Sync + 'static {
     /// Handles one datagram to completion.
     fn handle(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox);
-    /// Works off what is due.
+    /// Runs the timers that are due.
     fn tick(&self, now: Instant, outbox: &mut Outbox);
     /// When `tick` should be called next, at the latest.
     fn next_deadline(&self) -> Instant;
-    /// Whether those who ask for too much are put off, because the room that is left is needed for the others.
+    /// Whether the reply cache is so full that its remaining room is kept for clients that do not flood.
     fn has_room_for_few(&self) -> bool {
         false
     }
-    /// How much was changed by now of what is to be kept, and how much of that outlives the process.
+    /// Two log offsets: the end of all changes so far, and the end of those that would survive the process's exit.
     fn log_offsets(&self) -> (u64, u64) {
         (0, 0)
     }
     /// Keeps a logged event for the statistics.
     fn keep_event(&self, _unix_ms: u64, _event: Event) {}
-    /// Keeps the listener's verdict on itself for the statistics.
+    /// Records for the statistics whether the listener is the bottleneck.
     fn report_listener_bottleneck(&self, _is_bottleneck: bool) {}
 }
 
@@ -88,7 +88,7 @@ impl DataPlane for Node {
 #[derive(Debug)]
 pub(crate) struct Shared {
     stop: AtomicBool,
-    /// See [`Shared::allow_fetching`], in nanoseconds.
+    /// Until when workers may fetch input, in nanoseconds. See [`Shared::allow_fetching`].
     fetch_until: AtomicU64,
     /// What the listener sleeps until, in nanoseconds; 0 while it is awake.
     listener_sleeps_until: CachePadded<AtomicU64>,
@@ -274,8 +274,8 @@ impl Runner {
         }
         let Self { clock, outbox, .. } = self;
         let run = AssertUnwindSafe(|| plane.handle(clock.now(), datagram, outbox));
-        // What is shared behind the unwound stack is guarded by locks that unwinding has released; the
-        // request that was being worked on is lost, and counted.
+        // Shared state stays usable after a panic, because unwinding releases its locks. The request is lost, and
+        // counted.
         if catch_unwind(run).is_err() {
             self.outbox.count(Metric::Panics);
             if !crate::is_peer(datagram.bytes) {
@@ -285,7 +285,7 @@ impl Runner {
         self.exit_if_asked(plane);
     }
 
-    /// Works off what is due, and sends what came of it.
+    /// Runs the timers that are due, and sends their output.
     pub(crate) fn tick(&mut self, plane: &impl DataPlane) {
         let Self { clock, outbox, .. } = self;
         if catch_unwind(AssertUnwindSafe(|| plane.tick(clock.now(), outbox))).is_err() {
@@ -351,8 +351,8 @@ impl Runner {
         self.lease.cover(0);
     }
 
-    /// The SHUTDOWN command is meant as a crash: the reply leaves, and then the process ends without
-    /// handing anything over. What it keeps in a directory is written there before.
+    /// Exits after a SHUTDOWN command, which is meant as a crash: there is no handoff. The node first waits up to
+    /// [`LAST_WRITES_MAX`] for its log writes, and sends the reply.
     pub(crate) fn exit_if_asked(&mut self, plane: &impl DataPlane) {
         if self.outbox.wants_exit() {
             self.exit(plane);

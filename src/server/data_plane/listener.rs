@@ -27,7 +27,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// The most events of one poll.
 const EVENTS_MAX: usize = 256;
-/// The most time that datagrams make up for after a long or stalled job of connections.
+/// The most extra time that datagrams get after a long or stalled job of TCP connections.
 const UDP_CREDIT_MAX: Duration = Duration::from_millis(50);
 /// The most extra time that connections get after datagrams have overrun their turn. It is shorter than
 /// [`UDP_CREDIT_MAX`], because the frames of members and the timers wait meanwhile.

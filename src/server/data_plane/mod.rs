@@ -54,7 +54,7 @@ pub(super) struct Storage {
     pub(super) kept_buffers: Allowance,
 }
 
-/// What the data plane's threads are made of.
+/// The resources that [`start`] gives to the listener and the workers.
 pub(super) struct Parts<'a> {
     pub(super) ingress: Ingress,
     pub(super) tcp: Option<TcpClients>,
@@ -176,7 +176,8 @@ pub(super) fn ingress(
     Ingress::new(receivers, gossip, config.receive_buffer_kib * 1024)
 }
 
-/// A shared lane is for systems without batched calls, and for comparison with them.
+/// Selects the system calls for datagrams. A shared lane uses plain ones: it exists for systems without batched calls,
+/// and for comparison with them.
 fn means(config: &Config, segments: Switch) -> Means {
     match (config.lanes, segments) {
         (Lanes::Shared, _) => Means::Plain,

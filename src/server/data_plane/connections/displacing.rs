@@ -94,7 +94,8 @@ impl Connections {
     }
 }
 
-/// Whether an idle stream of this age is exempt. Memcached clients need descriptors too, and do not retry.
+/// Whether an idle stream is too new to be displaced. None is when descriptors are short, because memcached clients need
+/// them too and do not retry.
 fn keeps_place(shortage: Shortage, is_used: bool, age: Duration) -> bool {
     shortage == Shortage::Place && !is_used && age < FIRST_REQUEST_WITHIN
 }

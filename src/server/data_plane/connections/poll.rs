@@ -91,7 +91,7 @@ impl Connections {
         }
     }
 
-    /// Does that for up to `N` events of the shared poll. Returns whether there may be more.
+    /// Passes up to `N` events of the shared poll to [`Self::on_event`]. Returns whether there may be more.
     pub(crate) fn poll<const N: usize>(&self, due: &mut Vec<Arc<Entry>>) -> bool {
         0 < self.count.load(Relaxed) + self.stream_count.load(Relaxed)
             && self.poll.as_ref().is_some_and(|poll| poll.take::<N>(|event| self.on_event(event, due)))

@@ -4,7 +4,8 @@ use crate::time::{Duration, Instant};
 
 /// The node is busy while work outweighs idle time by more than this factor, which is 87% of one core.
 const WORK_PER_IDLE: u32 = 7;
-/// The surplus of work from which it counts as busy. It remembers at most twice as much, so a short idle time ends that.
+/// The surplus of work from which the node counts as busy. The surplus is capped at twice this, so a short idle time
+/// clears it.
 const BUSY_FROM: Duration = Duration::from_millis(2);
 /// The period over which a bottleneck is judged.
 const WINDOW: Duration = Duration::from_secs(2);

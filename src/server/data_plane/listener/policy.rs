@@ -13,9 +13,10 @@ pub(crate) struct Policy {
     pub(crate) workers: usize,
     /// The most work, in single requests, that the listener runs itself while the workers are idle.
     pub(crate) inline_batch: usize,
-    /// It keeps larger jobs too, unless the socket has more. Waking the only worker is pointless if the listener then sleeps.
+    /// The listener runs larger jobs too, unless the socket has more. Waking the only worker is pointless if the listener
+    /// then sleeps.
     pub(crate) hands_off_only_backlog: bool,
-    /// It keeps no job while it is busy.
+    /// While the listener is busy, it passes even small jobs to the workers.
     pub(crate) hands_off_when_busy: bool,
     /// Workers split their jobs and poll the TCP connections.
     pub(crate) is_pool: bool,

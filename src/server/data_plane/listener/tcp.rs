@@ -13,7 +13,7 @@ use crate::time::Instant;
 const CONNECTIONS_BACKLOG: usize = 128;
 /// The most work of a job in a pool, which is about that of a full receive batch.
 const POOL_JOB_WEIGHT_MAX: usize = 32;
-/// No more waiting connections are weighed for one round.
+/// The most waiting connections whose weights are summed in one round.
 const WEIGHED_MAX: usize = 16 * CONNECTIONS_PER_JOB_MAX;
 
 impl<P: DataPlane> Listener<P> {
@@ -45,7 +45,7 @@ impl<P: DataPlane> Listener<P> {
         let inline_max =
             if policy.hands_off_only_backlog { CONNECTIONS_BACKLOG } else { policy.inline_batch };
         let share = match job_size::even_share(total, inline_max, policy.workers + usize::from(takes_part)) {
-            // The workers cut further, and pay for those wakeups.
+            // The workers split the jobs further, and pay for those wakeups.
             _ if is_too_busy => POOL_JOB_WEIGHT_MAX,
             share if policy.is_pool => share.min(POOL_JOB_WEIGHT_MAX),
             share => share,
@@ -56,7 +56,8 @@ impl<P: DataPlane> Listener<P> {
             } else {
                 job_size::connections_in_job(due.iter().map(|entry| entry.weight()), share)
             };
-            // Clients' datagrams are shed or held back from half of the channel on.
+            // Connections get only a quarter of the channel, because clients' datagrams are shed or held back once it is
+            // half full.
             let has_room = || self.jobs.queued_connections() < (self.jobs.capacity / 4).max(1);
             let hands_off = match (takes_part, policy.is_pool) {
                 (false, _) => has_room(),

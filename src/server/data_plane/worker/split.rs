@@ -11,7 +11,7 @@ use crate::net::batch::Batch;
 use crate::outbox::Outbox;
 use std::sync::Arc;
 
-/// A worker's way back into the job channel.
+/// Lets a worker put parts of its job back into the job channel.
 pub(crate) struct Splitter {
     pub(crate) jobs: Arc<JobChannel>,
     pub(crate) is_enabled: bool,
@@ -40,7 +40,8 @@ impl Splitter {
         });
     }
 
-    /// A job that is still queued shows that the idle workers find no free core either.
+    /// Calls `pass_on_half` while workers are idle. Does nothing if a job is still queued, which shows that they find no
+    /// free core.
     fn repeat(&self, outbox: &Outbox, mut pass_on_half: impl FnMut() -> Option<()>) {
         if self.is_enabled && self.jobs.queued() == 0 {
             while 0 < self.jobs.idle_workers() && pass_on_half().is_some() {
