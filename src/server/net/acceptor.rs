@@ -20,8 +20,8 @@ pub(crate) const ACCEPTS_A_ROUND_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// What the log says about a connection that has made room.
 pub(crate) const DISPLACED: &str = "a newer connection needed its place";
-/// With IPv6 and TCP headers a segment then has 1,280 bytes, like a datagram. A path that drops larger packets and filters
-/// ICMP would otherwise stall every transfer. The SYN announces the limit, so it holds in both directions.
+/// The TCP MSS. With IPv6 and TCP headers a packet has 1,280 bytes, like a datagram. A path that drops larger packets and
+/// filters ICMP would otherwise stall every transfer. The SYN announces the limit, so it holds in both directions.
 const SEGMENT_BYTES_MAX: u32 = 1_220;
 
 /// Limits the MSS of a socket that connects to this address or listens on it, unless that is loopback.
@@ -36,7 +36,7 @@ pub(crate) fn limit_segments(socket: &Socket, address: SocketAddr) {
 #[derive(Debug)]
 pub(crate) struct Acceptor {
     pub(crate) listener: TcpListener,
-    /// When to accept again; far when the poll will tell.
+    /// When to call `accept` again; `Instant::FAR` while waiting for a poll event.
     accept_at: Instant,
 }
 
@@ -73,7 +73,7 @@ impl Acceptor {
         self.accept_at = Instant::ZERO;
     }
 
-    /// When to call [`Self::accept`] without such a report.
+    /// When to call [`Self::accept`] even without a poll event.
     pub(crate) fn deadline(&self) -> Instant {
         self.accept_at
     }

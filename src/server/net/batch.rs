@@ -18,8 +18,8 @@ use std::sync::Arc;
 /// nothing legal is ever cut.
 pub const SLOT_BYTES: usize = 65_536;
 
-/// Slots start this much further apart than they are long. At a distance of exactly 65,536 bytes the
-/// first lines of all datagrams of a batch would share one set of the processor's caches.
+/// Padding between slots. At a stride of exactly 65,536 bytes, the first cache lines of all slots would share one CPU
+/// cache set.
 const STAGGER_BYTES: usize = 320;
 
 /// The most datagrams in a job buffer. GRO can deliver thousands of tiny ones, and each has an entry on the heap.
@@ -33,7 +33,7 @@ pub(crate) struct Received {
     pub(crate) received_at: Instant,
     /// Which slot its bytes are in.
     pub(crate) slot: usize,
-    /// Where in the slot they begin: several datagrams of one sender can arrive as one.
+    /// The datagram's offset in its slot. With GRO, a slot can hold several datagrams of one sender.
     pub(crate) offset: usize,
     pub(crate) bytes: usize,
     /// It was longer than the slot; what is in the slot is not the whole datagram.
@@ -51,7 +51,7 @@ pub struct Batch {
     slot_bytes: usize,
     slots: usize,
     received: Vec<Received>,
-    /// It is from the lane of clients that ask for too much.
+    /// The batch came from the socket of throttled flooders.
     pub(crate) is_of_flooders: bool,
 }
 
@@ -69,7 +69,7 @@ impl Batch {
         Ok(Self { memory, slot_bytes, slots, received: Vec::with_capacity(slots), is_of_flooders: false })
     }
 
-    /// Most receptions that it can hold; each is one datagram, or several that arrived as one.
+    /// The number of slots. Each holds one datagram, or several that GRO has coalesced.
     #[must_use]
     pub fn slots(&self) -> usize {
         self.slots
@@ -98,7 +98,7 @@ impl Batch {
         self.received.iter().map(|received| datagram(&self.memory, self.slot_bytes, received))
     }
 
-    /// Keeps the datagrams for which `keep` says so; it is also told whether the datagram was cut.
+    /// Keeps the datagrams for which `keep` returns `true`. Its second argument says whether the datagram was truncated.
     pub fn retain(&mut self, mut keep: impl FnMut(&Datagram<'_>, bool) -> bool) {
         let Self { memory, slot_bytes, received, .. } = self;
         received.retain(|one| keep(&datagram(memory, *slot_bytes, one), one.truncated));
@@ -159,8 +159,8 @@ fn datagram<'a>(memory: &'a [u8], slot_bytes: usize, received: &Received) -> Dat
     Datagram { from: received.from, to: received.to, received_at: received.received_at, bytes }
 }
 
-/// A fixed set of batches. The one that came home last leaves first: its memory is still in the
-/// processor's caches, and batches that the load does not need are never touched.
+/// A fixed set of batches, reused in LIFO order: the last one returned is still in the CPU caches, and batches that the
+/// load does not need are never touched.
 #[derive(Clone, Debug)]
 pub struct BatchPool {
     idle: Arc<Mutex<Vec<Batch>>>,

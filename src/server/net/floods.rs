@@ -29,7 +29,7 @@ const WINDOW_MAX: Duration = Duration::from_secs(1);
 const OVERLOAD_LASTS: Duration = Duration::from_millis(500);
 /// The smallest sample for a decision.
 const COUNTED_MIN: u32 = 1_024;
-/// Without other traffic in a sample of this size, or in a whole window, it may be hidden by drops.
+/// If a sample of this size, or a whole window, shows only heavy senders, drops may be hiding the lighter ones.
 const COUNTED_ALONE_MIN: u32 = 4 * COUNTED_MIN;
 /// Senders are isolated only if together they have this fraction (1/n) of all traffic, isolated or not.
 const FLOOD_SHARE: u32 = 8;

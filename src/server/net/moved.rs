@@ -1,9 +1,9 @@
-//! What a call has received or sent, in numbers.
+//! The counts that receive and send calls return.
 
 use crate::metrics::Metric;
 use crate::outbox::Outbox;
 
-/// What one call has brought, besides the batch.
+/// The result of a receive call, apart from its datagrams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Intake {
     /// Whether more datagrams may be waiting.
@@ -12,7 +12,7 @@ pub(crate) struct Intake {
     pub(crate) dropped: Option<u32>,
 }
 
-/// What became of some datagrams.
+/// The datagrams and bytes that were sent, and the datagrams that failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sent {
     pub(crate) datagrams: u64,

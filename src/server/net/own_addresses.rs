@@ -1,16 +1,16 @@
 //! Source address selection for a node bound to the wildcard address, so that a reply leaves from the address that
 //! received the request.
 //!
-//! A client may take a reply only from the address that it asked: connected sockets and address translators do. The
-//! kernel says with each datagram where it arrived, and takes an address to send from; in between the core carries a
-//! number for it ([`OwnAddress`]). A node that listens on one address has no use for any of this.
+//! Connected sockets and NATs accept a reply only from the address to which the request went. The kernel reports each
+//! datagram's destination, and accepts a source address for sending; in between, the core carries a number for it
+//! ([`OwnAddress`]). A node that listens on one address needs none of this.
 
 use crate::ids::OwnAddress;
 use std::net::IpAddr;
 use std::sync::OnceLock;
 
-/// Every address that was asked, at the place of its number. What finds no place is answered from whichever address the
-/// way to the client begins at.
+/// The local addresses that have received requests, numbered from 1. For an address that does not fit the table, the
+/// route to the client determines the reply's source.
 #[derive(Debug)]
 pub(crate) struct OwnAddresses([OnceLock<IpAddr>; OwnAddress::MAX as usize]);
 

@@ -1,8 +1,8 @@
 //! Receiving and sending with nothing but plain sockets: for systems without batched calls, and on
 //! Linux with `lanes = shared`.
 //!
-//! A datagram's arrival is the moment it is read, since there are no kernel time stamps. Losses in the kernel stay
-//! unseen. Where a node listens on all addresses, its replies leave from the one that the way to the client begins at.
+//! A datagram's arrival time is when it is read, since there are no kernel timestamps. Kernel drops are not counted. On
+//! the wildcard address, the route to the client determines a reply's source address.
 
 use super::batch::{Batch, Received};
 use super::moved::{Intake, Sent};
@@ -15,7 +15,7 @@ use std::io;
 /// Fills an empty batch with what is waiting.
 ///
 /// # Errors
-/// `WouldBlock` when nothing is waiting, otherwise what reading the first datagram met.
+/// `WouldBlock` when nothing is waiting, or any other error of the first read.
 #[inline(never)]
 pub(crate) fn receive(socket: &UdpSocket, clock: &Clock, batch: &mut Batch) -> io::Result<Intake> {
     for slot in 0..batch.slots() {
@@ -29,7 +29,7 @@ pub(crate) fn receive(socket: &UdpSocket, clock: &Clock, batch: &mut Batch) -> i
                 batch.push(Received { from, to, received_at, slot, offset: 0, bytes, truncated });
             }
             Err(error) if slot == 0 => return Err(error),
-            // An error other than "nothing there" may hide more datagrams: have us called again.
+            // More datagrams may wait behind an error other than `WouldBlock`.
             Err(error) => {
                 return Ok(Intake { more: error.kind() != io::ErrorKind::WouldBlock, dropped: None });
             }
@@ -44,8 +44,7 @@ pub(crate) fn send(socket: &std::net::UdpSocket, lanes: &[Lane], outbox: &Outbox
     let mut sent = Sent::default();
     for (to, send) in outbox.datagrams(lanes) {
         let bytes = outbox.bytes(send);
-        // Once more on an error: a full buffer may be empty a moment later, and a refused connection
-        // is the echo of an earlier datagram.
+        // Retry once: a full buffer may have drained, and `ECONNREFUSED` is the ICMP error of an earlier datagram.
         match socket.send_to(bytes, to).or_else(|_| socket.send_to(bytes, to)) {
             Ok(_) => {
                 sent.datagrams += 1;

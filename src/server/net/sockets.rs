@@ -59,9 +59,9 @@ pub(crate) struct MemberLanes {
 /// reports the double of it).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
-    /// Of each receive socket: clients, members, gossip; or the one that they share.
+    /// The buffer size of each receive socket: clients, members and gossip, or the one that they share.
     pub receive_bytes: Vec<usize>,
-    /// Of each send socket.
+    /// The buffer size of each send socket.
     pub send_bytes: usize,
 }
 
@@ -72,7 +72,7 @@ impl fmt::Display for Granted {
     }
 }
 
-/// What to open.
+/// The settings for opening a node's sockets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     pub(crate) address: SocketAddr,
@@ -80,7 +80,7 @@ pub(crate) struct Plan {
     pub(crate) sharing: Sharing,
     /// Threads that send.
     pub(crate) threads: usize,
-    /// Bursts that travel as one message are to be received as one.
+    /// Whether to enable `UDP_GRO`.
     pub(crate) segments: bool,
     pub(crate) receive_bytes: usize,
     pub(crate) send_bytes: usize,
@@ -95,14 +95,14 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    /// Every thread has its own.
+    /// Every thread has its own send sockets.
     pub(crate) const OWN: Self = Self {
         replies: ReplySockets::PerWorker,
         replication: ReplicationSockets::PerWorker,
         forwarding: ForwardingSockets::Own,
     };
 
-    /// As set.
+    /// The sharing that the settings select.
     pub(crate) fn of(config: &Config) -> Self {
         Self {
             replies: config.reply_sockets,
@@ -128,9 +128,9 @@ pub(crate) struct SendSockets {
     clients: Arc<StdUdpSocket>,
     replication: Arc<StdUdpSocket>,
     forwarding: Arc<StdUdpSocket>,
-    /// The right to send replies, when only one thread at a time may.
+    /// The lock for sending replies, if only one thread at a time may.
     replies_turn: Option<Arc<Mutex<()>>>,
-    /// How a socket for one datagram is opened, when replication has none that stays.
+    /// Set if replication opens a new socket for each datagram.
     single_use: Option<SingleUse>,
     /// Whether all three sockets are this thread's own, and thus interchangeable.
     are_alike: bool,
@@ -138,7 +138,7 @@ pub(crate) struct SendSockets {
 }
 
 impl SendSockets {
-    /// What the numbers of addresses to send from mean.
+    /// The table of source addresses for replies.
     pub(crate) fn own_addresses(&self) -> &Arc<OwnAddresses> {
         &self.own_addresses
     }
@@ -158,12 +158,12 @@ impl SendSockets {
         self.replies_turn.as_ref().filter(|_| lane == Lane::Client).map(|turn| turn.lock())
     }
 
-    /// Whether it does not matter by which of them something leaves.
+    /// Whether the three sockets are interchangeable.
     pub(crate) fn are_alike(&self) -> bool {
         self.are_alike
     }
 
-    /// How to open a socket for each datagram of a lane; `None` when it has one that stays.
+    /// The opener of per-datagram sockets for a lane; `None` if the lane has a permanent socket.
     pub(crate) fn single_use(&self, lane: Lane) -> Option<SingleUse> {
         self.single_use.filter(|_| lane == Lane::Replication)
     }
@@ -198,8 +198,8 @@ impl SendSockets {
     }
 }
 
-/// Gives some of the sockets up for others, as set; all share the addresses. `received_by` is the clients' receive
-/// socket.
+/// Replaces per-thread sockets with shared ones as `plan.sharing` says, and gives all threads one table of source
+/// addresses. `received_by` is the clients' receive socket.
 fn share(senders: &mut [SendSockets], plan: Plan, received_by: &Arc<StdUdpSocket>) {
     let turn = Arc::new(Mutex::new(()));
     let first = Arc::clone(&senders[0].replication);
@@ -242,7 +242,7 @@ impl SingleUse {
     /// it gets a port of its own, which members do not mind: a frame's tag proves its sender.
     ///
     /// # Errors
-    /// What the system said.
+    /// If the socket cannot be created or bound.
     pub(crate) fn open(self) -> Result<StdUdpSocket, OpenError> {
         let Self(plan) = self;
         #[cfg(target_os = "linux")]
@@ -264,8 +264,8 @@ impl Sockets {
     /// # Errors
     /// [`OpenError::Taken`] when another process has the port, otherwise what the system said.
     pub(crate) fn open(plan: Plan) -> Result<Self, OpenError> {
-        // A group of sockets would silently take in strangers of the same user, so an exclusive socket
-        // finds out first whether another process is there.
+        // An `SO_REUSEPORT` group would silently merge with that of another process of the same user, so an exclusive
+        // bind checks first that the port is free.
         let address = probe(plan.address)?;
         let plan = Plan { address, ..plan };
         #[cfg(target_os = "linux")]
@@ -275,7 +275,7 @@ impl Sockets {
         open_shared(plan)
     }
 
-    /// Whether the kernel sorts.
+    /// Whether the kernel steers datagrams to a separate socket per lane.
     pub(crate) fn is_steered(&self) -> bool {
         self.members.is_some()
     }
@@ -381,14 +381,14 @@ fn closed_group_socket(plan: Plan) -> Result<Socket, OpenError> {
     Ok(socket)
 }
 
-/// A socket that can join the group. Whether a burst from the network is packed the kernel decides before it steers, by
-/// the setting of whichever socket of the group it finds then. So all have the same, those that receive nothing, too.
+/// An unbound `SO_REUSEPORT` socket. The kernel applies GRO before it steers, by the option of an arbitrary socket of the
+/// group, so all sockets get the same option, including the send sockets.
 #[cfg(target_os = "linux")]
 fn group_socket(plan: Plan) -> Result<Socket, OpenError> {
     let socket = new_socket(plan.address)?;
     socket.set_reuse_port(true).map_err(refused("share", plan.address))?;
     if plan.segments {
-        // An old kernel that knows nothing of it goes on handing over one datagram at a time.
+        // A kernel without `UDP_GRO` keeps delivering single datagrams.
         let _ = udp::ask_for_segments(&socket);
     }
     Ok(socket)
@@ -426,7 +426,7 @@ fn refused(attempt: &'static str, address: SocketAddr) -> impl Fn(io::Error) -> 
 /// Asks for a receive buffer and returns what was granted.
 pub(crate) fn set_receive_buffer(socket: &Socket, wanted_bytes: usize) -> usize {
     let mut bytes = wanted_bytes;
-    // Linux cuts silently, others refuse what is too much.
+    // Linux caps the size silently; other systems return an error.
     while socket.set_recv_buffer_size(bytes).is_err() && RECEIVE_BUFFER_BYTES_MIN < bytes {
         bytes /= 2;
     }
@@ -439,7 +439,7 @@ pub(crate) fn set_receive_buffer(socket: &Socket, wanted_bytes: usize) -> usize 
 }
 
 fn set_send_buffer(socket: &Socket, wanted_bytes: usize) -> usize {
-    // The value read back says what it has become.
+    // An error is ignored, because the actual size is read back.
     let _ = socket.set_send_buffer_size(wanted_bytes);
     granted(socket.send_buffer_size())
 }

@@ -24,22 +24,22 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-/// Errors in a row that receiving passes over before it gives the socket a rest.
+/// After this many consecutive errors, a receive call reports the socket as empty.
 const ERRORS_IN_A_ROW_MAX: usize = 16;
 
-/// So few datagrams leave together by one socket, whatever lanes they are of: each call costs more than one of them. More are
-/// kept apart, so that what clients do not take up cannot fill the buffer that members are written to by.
+/// Up to this many datagrams leave through one socket whatever their lanes, because a system call costs more than a
+/// datagram. More are sent per lane, so that a backlog of replies cannot fill the send buffer for members.
 const LITTLE_DATAGRAMS_MAX: usize = 8;
 
-/// How datagrams are moved. Systems without batched calls do with the plain ones.
+/// The system calls that move datagrams. Systems without batched calls fall back to plain ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Means {
     /// One system call a datagram.
     Plain,
-    /// One a batch.
+    /// One system call per batch: `recvmmsg` or `sendmmsg`.
     Batched,
-    /// One a batch, and datagrams of one length between the same two addresses as one message. To
-    /// receive so is the sockets' affair ([`super::sockets::Plan`]), and takes slots of [`super::batch::SLOT_BYTES`].
+    /// One system call per batch, with GSO for equally long datagrams between the same two addresses. GRO is a socket
+    /// option ([`super::sockets::Plan`]), and needs slots of [`super::batch::SLOT_BYTES`].
     Segmented,
 }
 
@@ -90,8 +90,7 @@ impl Receiver {
         registry.register(&mut SourceFd(&self.socket.as_raw_fd()), token, Interest::READABLE)
     }
 
-    /// Has the kernel put what these send into their own buffer, and nobody else's. If it will not, everything stays as
-    /// it is.
+    /// Steers exactly these sources to the flooders' socket. If the kernel refuses, the previous steering stays.
     pub(crate) fn keep_apart(&self, flooders: &[Flooder]) {
         #[cfg(target_os = "linux")]
         let _ = udp::attach_steering(&self.socket, PEER_MAGIC, GOSSIP_MAGIC, flooders);
@@ -190,7 +189,7 @@ impl Sender {
         outbox.clear();
     }
 
-    /// Sends the datagrams of some lanes by the socket of one.
+    /// Sends the datagrams of `lanes` through the socket of the lane `by`.
     fn send(&mut self, lanes: &[Lane], by: Lane, outbox: &Outbox) -> Sent {
         // A thread that has nothing to send does not queue for a turn.
         if outbox.sends().iter().all(|send| !lanes.contains(&send.lane)) {

@@ -42,7 +42,7 @@ const CONTROL_BYTES: usize = 128;
 
 /// Index of the flooders' socket.
 const FLOODERS: u32 = 3;
-/// Where the network's header begins, for loads of a program (`SKF_NET_OFF`): the data start behind that of UDP.
+/// The offset of the IP header for BPF loads (`SKF_NET_OFF`). Offset 0 is the UDP payload.
 const NETWORK: u32 = (-0x10_0000_i32).cast_unsigned();
 
 /// Lets the kernel steer the group that `socket` belongs to (or will found when it is bound): payloads
@@ -60,7 +60,7 @@ pub(crate) fn attach_steering(
 ) -> io::Result<()> {
     let load_length = (libc::BPF_LD | libc::BPF_W | libc::BPF_LEN) as u16;
     let at_least = (libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K) as u16;
-    // A load beyond the end makes the program return 0, so short ones pass these loads by.
+    // A load beyond the end makes the program return 0, so payloads under four bytes skip the load.
     let mut program = vec![
         step(load_length, 0, 0, 0),
         step(at_least, 0, 5, 4),
@@ -161,8 +161,8 @@ pub(crate) fn ask_for_stamps(socket: &impl AsRawFd) -> io::Result<()> {
     set_option(socket.as_raw_fd(), libc::SO_RXQ_OVFL, &on)
 }
 
-/// Asks for datagrams of one sender and one length that travelled together as one message. Slots of
-/// [`super::batch::SLOT_BYTES`] hold the longest.
+/// Enables `UDP_GRO`, which coalesces equally long datagrams of one sender. A slot of [`super::batch::SLOT_BYTES`] holds
+/// the longest result.
 ///
 /// # Errors
 /// When the kernel has no such option.
@@ -196,14 +196,14 @@ pub(crate) fn defer_port_choice(socket: &impl AsRawFd) -> io::Result<()> {
 /// Sets a receive buffer beyond the system's limit, which needs privilege.
 ///
 /// # Errors
-/// When we have none.
+/// If the process lacks `CAP_NET_ADMIN`.
 pub(crate) fn force_receive_buffer(socket: &impl AsRawFd, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
     set_option(socket.as_raw_fd(), libc::SO_RCVBUFFORCE, &bytes)
 }
 
-/// Has the kernel give large memory pages only to memory of this process that asks for them, whatever it does
-/// elsewhere. Returns whether it can: Linux 6.18 and later.
+/// Limits this process's transparent huge pages to memory that requests them with `madvise`, whatever the system's
+/// setting. Returns whether the kernel supports that (Linux 6.18 and later).
 pub(crate) fn restrict_thp_to_madvise() -> bool {
     // Not in the C library's headers yet.
     const EXCEPT_ADVISED: libc::c_ulong = 1 << 1;
@@ -229,7 +229,7 @@ fn set_option_at<T>(socket: RawFd, level: libc::c_int, name: libc::c_int, value:
 #[repr(C, align(8))]
 struct Control([u8; CONTROL_BYTES]);
 
-/// Receives batches; its headers are used again and again.
+/// Receives batches with `recvmmsg`, reusing its headers.
 pub(crate) struct BatchReceiver {
     headers: Vec<libc::mmsghdr>,
     parts: Vec<libc::iovec>,
@@ -294,7 +294,7 @@ impl BatchReceiver {
                 ptr::null_mut(),
             )
         };
-        // The kernel may have begun with one more.
+        // The kernel may also have changed the header after the last one that it filled.
         self.used = slots.min(usize::try_from(count).unwrap_or(0) + 1);
         let count = usize::try_from(count).map_err(|_| io::Error::last_os_error())?;
         Ok(Intake { more: count == slots, dropped: self.collect(count, clock, batch) })
@@ -358,11 +358,11 @@ impl BatchReceiver {
     }
 }
 
-/// Adds a reception to the batch, cut into the datagrams that it consists of.
+/// Splits a GRO message into its datagrams, and adds them to the batch.
 #[inline(never)]
 fn push_segments(batch: &mut Batch, whole: Received, segment_bytes: usize) {
     let mut offset = 0;
-    // An empty datagram is one, too.
+    // The push after the loop is unconditional, because an empty datagram counts too.
     while whole.bytes - offset > segment_bytes {
         // Only the last can have been cut by a slot that was too small.
         batch.push(Received { offset, bytes: segment_bytes, truncated: false, ..whole });
@@ -374,7 +374,7 @@ fn push_segments(batch: &mut Batch, whole: Received, segment_bytes: usize) {
 /// What the control messages of a datagram say.
 #[derive(Default)]
 struct Said {
-    /// Length of the datagrams that it consists of; the last may be shorter.
+    /// The GRO segment size. The last segment may be shorter.
     segment_bytes: Option<usize>,
     wall_nanos: Option<u64>,
     dropped: Option<u32>,
@@ -423,7 +423,7 @@ unsafe fn own_address(message: &libc::cmsghdr, data: *const u8) -> Option<IpAddr
         (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
             // SAFETY: the level and the type say which structure it is; it is copied out without asking for alignment.
             let info = unsafe { data.cast::<libc::in_pktinfo>().read_unaligned() };
-            // Of a datagram to all or many this is the address that can answer.
+            // For a broadcast or multicast, `ipi_spec_dst` is a local address from which a reply can leave.
             Some(Ipv4Addr::from(u32::from_be(info.ipi_spec_dst.s_addr)).into())
         }
         (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 /// A connection that buffers more than this is large. The others fit the memory that each connection reserves.
 const SMALL_BYTES_MAX: usize = 4 * 1024;
-/// The most large ones. Their memory is reserved in `node::memory`.
+/// The most connections that buffer more than [`SMALL_BYTES_MAX`]. Their memory is reserved in `node::memory`.
 const LARGE_MAX: usize = 64;
 /// The most connections that one choice looks at.
 const CANDIDATES_MAX: usize = 1_024;
@@ -31,7 +31,7 @@ pub(crate) struct Arrival {
     pub(crate) since: Instant,
 }
 
-/// What a source address suggests.
+/// The priority of an unauthenticated connection by its source address, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {
     /// It is outside `allow-clients`.
@@ -82,7 +82,7 @@ impl Pending {
     }
 }
 
-/// The connection that should make room.
+/// Chooses the connection to close: by lowest standing, then the source with the most connections, then age.
 pub(crate) fn choose<'a, Id>(arrivals: impl Iterator<Item = (Id, &'a Arrival)> + Clone) -> Option<Id> {
     let (candidates, mut counts) = (arrivals.take(CANDIDATES_MAX), BTreeMap::<IpAddr, usize>::new());
     candidates.clone().for_each(|(_, arrival)| *counts.entry(arrival.source).or_default() += 1);
@@ -91,7 +91,7 @@ pub(crate) fn choose<'a, Id>(arrivals: impl Iterator<Item = (Id, &'a Arrival)> +
         .map(|(id, _)| id)
 }
 
-/// One host often has a whole IPv6 /64.
+/// The address under which connections are counted. IPv6 is cut to its /64, which one host often has to itself.
 fn source_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

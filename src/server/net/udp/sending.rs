@@ -16,7 +16,7 @@ use std::sync::Arc;
 const SEND_BATCH_DATAGRAMS: usize = 64;
 /// Bytes for the control messages of one message: where it leaves from (40), and a segment's length (24).
 const CONTROL_BYTES: usize = 64;
-/// Of many destinations, only the last few are looked through for one that a datagram can join.
+/// How many of the latest groups are searched for one that a datagram can join.
 const GROUPS_LOOKED_AT_MAX: usize = 8;
 
 /// Sends batches; its headers are used again and again.
@@ -30,18 +30,18 @@ pub(crate) struct BatchSender {
     parts: Vec<libc::iovec>,
     /// The datagrams to send, each with the index of its group.
     assigned: Vec<(usize, libc::iovec)>,
-    /// One a header.
+    /// One group per entry of `headers`.
     groups: Vec<Group>,
-    /// As many as there can be groups; only those that need one write to theirs.
+    /// One control buffer per possible group, written only if that group needs it.
     controls: Vec<Control>,
     own_addresses: Arc<OwnAddresses>,
     segmentation: Segmentation,
 }
 
-/// How much may be put into one message.
+/// The size limits of a GSO message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Segmentation {
-    /// Longest datagram that is put together with others; 0 = none is.
+    /// The longest datagram that may be a segment; 0 disables GSO.
     segment_bytes_max: usize,
     group_bytes_max: usize,
 }
@@ -57,8 +57,7 @@ impl Segmentation {
     pub(crate) const TOO_MUCH: Self = Self { segment_bytes_max: 1_400, group_bytes_max: usize::MAX };
 }
 
-/// What goes to one destination as one message: datagrams of one length. Only the
-/// last of these may be shorter: that is how the kernel cuts.
+/// Equally long datagrams that go to one destination as one GSO message. The kernel allows only the last to be shorter.
 struct Group {
     has_frames: bool,
     from: OwnAddress,
@@ -71,7 +70,7 @@ struct Group {
     first_part: usize,
     /// The last segment was a shorter one, or must leave alone.
     is_closed: bool,
-    /// Length of the control messages that its datagrams need, put together or not.
+    /// The length of the control messages, excluding `UDP_SEGMENT`.
     control_bytes: usize,
 }
 
@@ -193,7 +192,7 @@ impl BatchSender {
         }
     }
 
-    /// Whether datagrams are put together.
+    /// Whether GSO is in use.
     #[cfg(test)]
     pub(crate) fn is_segmenting(&self) -> bool {
         0 < self.segmentation.segment_bytes_max
@@ -296,8 +295,7 @@ impl BatchSender {
                 Err(error) => {
                     let datagrams = sent.datagrams;
                     self.send_singly(socket, next, sent);
-                    // If none of them passes by itself either, something else is wrong: the address to leave from is
-                    // gone.
+                    // If the single sends fail too, GSO is not the cause: the source address may be gone.
                     if datagrams < sent.datagrams && cannot_segment(socket, &error) {
                         self.segmentation = Segmentation::OFF;
                     }
@@ -308,8 +306,7 @@ impl BatchSender {
         }
     }
 
-    /// What becomes of a group that the kernel refused: its datagrams are tried one by one. One of them may be too long
-    /// for the path to this destination, or the device cannot segment.
+    /// Retries a refused group one datagram at a time. A segment may exceed the path MTU, or the device cannot segment.
     #[cold]
     fn send_singly(&mut self, socket: RawFd, index: usize, sent: &mut Sent) {
         let group = &self.groups[index];
@@ -318,7 +315,7 @@ impl BatchSender {
             return;
         }
         let mut header = self.headers[index];
-        // The segment's length comes last.
+        // This cuts off `UDP_SEGMENT`, which is the last control message.
         header.msg_hdr.msg_controllen = group.control_bytes as _;
         header.msg_hdr.msg_iovlen = 1 as _;
         for part in &mut self.parts[group.first_part..group.first_part + group.datagrams] {
@@ -333,7 +330,7 @@ impl BatchSender {
     }
 }
 
-/// Sends the usual output of a wakeup, which needs no grouping. Returns whether the kernel has taken it.
+/// Sends a single datagram, the usual output of a wakeup. Returns whether the kernel has taken it.
 #[inline]
 fn send_alone(socket: RawFd, to: SocketAddr, bytes: &[u8]) -> bool {
     let name = SockAddr::from(to);
@@ -376,7 +373,7 @@ fn cannot_segment(socket: RawFd, error: &io::Error) -> bool {
     match error.raw_os_error() {
         Some(libc::EIO) => true,
         Some(libc::EINVAL) => {
-            // As it is anyway: messages say themselves how they are to be cut.
+            // Setting 0 probes for the option and changes nothing, because each message carries its own segment size.
             let none: libc::c_int = 0;
             set_option_at(socket, libc::SOL_UDP, libc::UDP_SEGMENT, &none).is_err()
         }
@@ -384,8 +381,8 @@ fn cannot_segment(socket: RawFd, error: &io::Error) -> bool {
     }
 }
 
-/// Full buffers may be empty a moment later, and a refused connection is the echo of an *earlier*
-/// datagram that the kernel hands to the next sender.
+/// Whether a send error is transient. A full buffer may drain, and `ECONNREFUSED` is the ICMP error of an *earlier*
+/// datagram.
 #[cold]
 fn deserves_retry(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::ENOBUFS)
