@@ -31,7 +31,7 @@ use std::time::Duration;
 
 /// How long a thread sleeps unless it is woken.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// A shutdown waits for this many of those.
+/// The most [`LOOK_EVERY`] intervals that a shutdown waits for the segments to be fsynced.
 const LAST_LOOKS_MAX: usize = 1_000;
 /// The disk's space is measured this often.
 const MEASURE_EVERY: Duration = Duration::from_millis(50);
@@ -90,7 +90,7 @@ impl SegmentFiles {
         if !self.exist() && self.0.parent().is_some_and(Path::is_dir) { create(&self.0) } else { Ok(()) }
     }
 
-    /// The file is only further evidence of damage, so it is not fsynced, and an error is ignored.
+    /// Writes the heads file. It only adds evidence of damage, so it is not fsynced, and an error is ignored.
     fn save_heads(&self, node: &Node) {
         if let Some(bytes) = node.backups.take_heads() {
             let _ =
@@ -237,7 +237,7 @@ impl BackupThreads {
     }
 }
 
-/// The thread of one lane.
+/// The state of the thread that writes segments, or of the one that fsyncs them.
 struct Worker {
     lane: Lane,
     runner: Runner,

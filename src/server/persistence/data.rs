@@ -72,9 +72,9 @@ pub struct Files {
     count: u32,
     /// Most recently used first.
     open: VecDeque<(u32, File)>,
-    /// There is memory for one slot more.
+    /// Whether to read the next slot in the background, which takes the memory of one more slot.
     pub(crate) reads_ahead: bool,
-    /// A slot that a thread reads, and memory for the next one.
+    /// The slot that is being read ahead, and the thread that reads it. `spare` is the buffer for the next read-ahead.
     next: Option<(u32, JoinHandle<io::Result<Vec<u8>>>)>,
     spare: Vec<u8>,
     /// The locks of a directory opened read-only.
@@ -143,7 +143,7 @@ pub(crate) fn take(lock: &mut File, directory: &Path) -> Result<(), DataError> {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
             let mut owner = String::new();
-            // The number is for the message only.
+            // The owner's PID is only for the message.
             let _ = lock.read_to_string(&mut owner);
             Err(DataError::Locked { path: directory.to_owned(), owner: owner.trim().to_owned() })
         }
@@ -264,7 +264,7 @@ impl Slots for Files {
         if !self.reads_ahead {
             return;
         }
-        // Without another file or thread it is read when its turn comes.
+        // If no descriptor or thread is available, the slot is read on demand instead.
         let Ok(file) = self.get(slot).and_then(File::try_clone) else { return };
         let mut read = std::mem::take(&mut self.spare);
         let thread = std::thread::Builder::new()

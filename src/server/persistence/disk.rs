@@ -61,11 +61,11 @@ const MANY_BYTES: usize = 64 * 1024;
 const LOG_BYTES: usize = 32 << 20;
 /// Longest wait for the disk when the node ends.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(10);
-/// Longest repair of damaged slots before that.
+/// The longest time that a shutdown spends repairing damaged slots, before its last writes.
 const LAST_REPAIR_MAX: Duration = Duration::from_secs(5);
 /// How often the files are looked up by path.
 const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
-/// Status of a process whose disk failed.
+/// The exit status after a disk failure.
 pub(crate) const DISK_STATUS: i32 = 5;
 /// Only the node's user may read values.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -259,7 +259,7 @@ impl NewLog {
     /// # Errors
     /// [`DataError`] if the directory cannot be written.
     pub fn create(path: &Path, (id, latest): (u64, u64)) -> Result<Self, DataError> {
-        // Without a slash at the end.
+        // This strips a trailing slash.
         let path: PathBuf = path.components().collect();
         let mut unfinished = path.clone().into_os_string();
         unfinished.push(".unfinished");
@@ -324,7 +324,7 @@ impl NewLog {
 #[derive(Debug)]
 pub(crate) struct Disk {
     thread: JoinHandle<()>,
-    /// It ends when this is dropped.
+    /// Delivers the thread's [`Runner`]. The thread ends when this is dropped.
     runners: flume::Sender<Runner>,
     waker: Unparker,
     pub(crate) open_slots: Arc<OpenSlots>,
@@ -441,7 +441,7 @@ impl Disk {
         Ok((Self { thread, runners, waker, open_slots, scrub }, restored))
     }
 
-    /// Starts a group commit at once.
+    /// A handle that wakes the disk thread for an immediate group commit.
     pub(crate) fn waker(&self) -> Unparker {
         self.waker.clone()
     }
@@ -563,7 +563,8 @@ impl Worker {
         }
     }
 
-    /// Quarantines those of these slots that are gone, and makes the node read-only while the directory is.
+    /// Quarantines the given slots if their files are gone. Makes the node read-only while the directory is gone or a
+    /// slot is inaccessible.
     fn check_files(&mut self, slots: impl IntoIterator<Item = u32>) {
         let inaccessible = if let Some(Loss::Slot { slot, .. }) = self.loss { Some(slot) } else { None };
         let checked = self.directory.inventory.check(inaccessible.into_iter().chain(slots));

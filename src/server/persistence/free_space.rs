@@ -10,10 +10,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// As often as a node reports its capacity.
+/// The interval between measurements, which matches that of the node's capacity reports.
 const MEASURE_EVERY: Duration = Duration::from_millis(500);
 
-/// `None` if the filesystem reports no size.
+/// The device and free space of a directory's filesystem; `None` on an error, or if it reports no size.
 pub(crate) fn filesystem(directory: &Path) -> Option<Filesystem> {
     let space = rustix::fs::statvfs(directory).ok().filter(|space| 0 < space.f_blocks)?;
     let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);

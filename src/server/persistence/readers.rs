@@ -24,7 +24,7 @@ use std::thread::JoinHandle;
 
 /// Reads that one thread has in flight.
 const BATCH_READS_MAX: usize = 32;
-/// A reader sends a longer value at once, and keeps no buffer for it.
+/// The largest buffer that a reader keeps. The reply with a longer value is sent at once.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 /// Replies that a reader sends at once, so that the first ones do not wait for the last read.
 const REPLIES_PER_FLUSH: usize = 8;

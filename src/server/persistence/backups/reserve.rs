@@ -9,9 +9,9 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// It grows by at most this much at a time, because writes wait meanwhile.
+/// The most that the reserve file grows at a time, because writes wait meanwhile.
 const GROWTH_BYTES_MAX: u64 = 16 << 20;
-/// A write gets this much more than its length, for partial blocks and metadata.
+/// The space released for a write beyond its length, for partial blocks and metadata.
 const SLACK_BYTES: u64 = 64 << 10;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
@@ -27,7 +27,7 @@ impl<'a> Reserve<'a> {
         Self { directory, path: directory.join("reserve") }
     }
 
-    /// Tells the node of the disk's space, and gives the file the size that it wants.
+    /// Reports the disk's space to the node, and resizes the reserve file towards the size that the node wants.
     pub(super) fn adjust(&self, node: &Node) {
         // A filesystem without a size reports no blocks.
         let Some(filesystem) = statvfs(self.directory).ok().filter(|it| 0 < it.f_blocks) else { return };

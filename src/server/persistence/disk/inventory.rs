@@ -103,7 +103,7 @@ impl PartialEq for Change {
 struct Seen {
     /// Device, inode and, because inode numbers are reused, birth time.
     identity: (u64, u64, Option<SystemTime>),
-    /// 0 for a directory.
+    /// The file's length; 0 for a directory.
     bytes: u64,
 }
 

@@ -3,7 +3,7 @@
 use crate::log::ReplayProgress;
 use crate::time::{Duration, Instant};
 
-/// A shorter replay prints nothing.
+/// The interval between progress lines. A shorter replay prints none.
 const REPORT_EVERY: Duration = Duration::from_secs(3);
 
 /// Limits the rate of progress lines.

@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Holds a slot until it is complete.
+/// The temporary file that holds a repaired slot until it is complete.
 const STAGING_NAME: &str = "repairing";
 
 /// Repairs a directory that failed to load with `cause`, and returns how many slots it has replaced.
@@ -65,7 +65,7 @@ fn replace(
     plan.over(files).read(slot, length, &mut bytes)?;
     while let Err(error) = write(&staging, &bytes) {
         let Some(spare) = spares.pop().filter(|_| is_full(&error)) else {
-            // The first error says more.
+            // A failed cleanup is ignored, because the write error is more useful.
             let _ = fs::remove_file(&staging);
             return Err(error);
         };

@@ -12,9 +12,10 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// Larger commits amortize the extent update themselves, and zeroing would double their bytes.
+/// The largest commit that triggers zeroing. Larger ones amortize the extent update, and zeroing would double their
+/// bytes.
 const SMALL_BYTES_MAX: usize = 4 * PAGE_BYTES;
-/// One single-page commit in 65 waits for this much.
+/// How much is zeroed at a time. One single-page commit in 65 waits for that.
 const AHEAD_BYTES: usize = 64 * PAGE_BYTES;
 
 /// For each slot that this process has created, the offset from which it is unwritten.
@@ -26,7 +27,7 @@ impl ZeroAhead {
         self.0.insert(slot, 0);
     }
 
-    /// Call it before every write to a slot.
+    /// Zeroes the pages after a small write if they are unwritten. Call it before every write to a slot.
     pub(super) fn prepare(&mut self, file: &File, slot: u32, write: Range<usize>) -> io::Result<()> {
         // Page by page, because one large write makes a large folio, which each commit would dirty as a whole.
         let mut pages = self.advance(slot, write).step_by(PAGE_BYTES);
