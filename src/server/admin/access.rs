@@ -21,7 +21,7 @@ const MONITORING: [&str; 4] = ["/metrics", "/stats", "/cluster.json", "/"];
 /// The tokens that the server accepts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tokens {
-    /// Without it, no request needs a token.
+    /// The admin token. If there is none, no request needs a token.
     pub admin: Option<Token>,
     /// A second token, for monitoring.
     pub metrics: Option<Token>,
@@ -111,7 +111,7 @@ fn is_loopback(host: &str) -> bool {
     address.map_or(name == "localhost" || name.ends_with(".localhost"), |address| address.is_loopback())
 }
 
-/// A field of a request's head.
+/// The value of a header field, by case-insensitive name.
 pub(super) fn field<'a>(head: &'a str, name: &str) -> Option<&'a str> {
     let mut fields = head.lines().skip(1).filter_map(|line| line.split_once(':'));
     fields.find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())

@@ -54,14 +54,14 @@ pub enum AdminError {
     Refused(SocketAddr, #[source] io::Error),
 }
 
-/// How it is set up.
+/// The admin server's settings.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// What callers have to send.
+    /// The tokens that authenticate requests.
     pub tokens: Tokens,
-    /// Whether they may or must use TLS.
+    /// Whether clients may or must use TLS.
     pub tls: Tls,
-    /// Where the node keeps its data; the room on that disk is told.
+    /// The node's data directory, for the disk space metrics.
     pub data: Option<PathBuf>,
     /// Resolves the symbols of profiles. Without it their frames have no names.
     pub symbolizer: Option<profile::Symbolizer>,
@@ -79,7 +79,7 @@ impl Options {
         Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone(), symbolizer }
     }
 
-    /// Whether they protect this address, if there is one.
+    /// Checks that the admin address, if there is one, is loopback or protected by a token.
     ///
     /// # Errors
     /// [`AdminError::NotLoopback`].
@@ -111,21 +111,21 @@ struct Shared {
 }
 
 impl Admin {
-    /// Listens on loopback, and tells of this node.
+    /// Starts an admin server for this node, without tokens or TLS.
     ///
     /// # Errors
-    /// [`AdminError`] when the address is not loopback or cannot be had.
+    /// [`AdminError`] if the address is not loopback or cannot be bound.
     pub fn start(address: SocketAddr, node: &Arc<Node>) -> Result<Self, AdminError> {
         let admin = Self::bind(address, Options::default())?;
         admin.serve(node);
         Ok(admin)
     }
 
-    /// Takes the address, and answers that the node is loading its data. Do this before the node answers any datagram: a
-    /// node that cannot have its admin address must not have been part of the cluster first.
+    /// Binds the address, and answers that the node is loading its data. Call it before the node answers any datagram, so
+    /// that a node whose admin address is unavailable never joins the cluster.
     ///
     /// # Errors
-    /// [`AdminError`] when the address is neither loopback nor guarded by a token, or cannot be had.
+    /// [`AdminError`] if the address is neither loopback nor guarded by a token, or cannot be bound.
     pub fn bind(address: SocketAddr, options: Options) -> Result<Self, AdminError> {
         options.check(Some(address))?;
         let refused = |error: io::Error| match error.kind() {
@@ -188,7 +188,7 @@ impl Admin {
         // The handlers end once the reader has dropped its end of their queue.
         self.shared.closer.wake();
         for thread in self.threads {
-            // A thread that panicked has said so itself; there is nothing to save.
+            // A thread's panic has been logged already, and there is no state to save.
             let _ = thread.join();
         }
     }
@@ -200,7 +200,7 @@ impl Shared {
             if self.stop.load(Ordering::Acquire) {
                 break;
             }
-            // A client that went away or stalled is its own affair.
+            // A client that has disconnected or stalled needs no handling.
             let _ = self.serve(call);
         }
     }

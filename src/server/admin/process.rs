@@ -73,7 +73,8 @@ fn by_thread(file: &str, parse: fn(&str) -> Option<f64>) -> BTreeMap<OsString, f
         .collect()
 }
 
-/// `/proc` loses the count of a thread that ends, but a counter must neither fall nor stall.
+/// The sum of a per-thread counter. `/proc` loses the count of a thread that ends, but the sum must neither fall nor
+/// stall.
 struct ThreadSum {
     total: f64,
     last: BTreeMap<OsString, f64>,

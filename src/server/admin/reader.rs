@@ -32,7 +32,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(50);
 pub(super) enum Head {
     /// Everything up to the empty line.
     Complete(String),
-    /// More than is allowed.
+    /// A request longer than `REQUEST_BYTES_MAX`.
     TooLong,
     /// Plaintext, where TLS is required.
     Plaintext,

@@ -23,7 +23,8 @@ impl Costs {
         self.nodes.push((admin, Growth::between(before, after, time)));
     }
 
-    /// Summed over the nodes; `None` if their release lacks the metric.
+    /// The growth per second of the series with this prefix, summed over the nodes; `None` if their release lacks the
+    /// metric.
     fn rate(&self, prefix: &str) -> Option<f64> {
         self.nodes.iter().filter_map(|(_, growth)| growth.rate(prefix)).reduce(|a, b| a + b)
     }

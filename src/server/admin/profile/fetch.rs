@@ -18,7 +18,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 const HAND_OVER_TIME_MAX: Duration = CHILD_TIME_MAX.saturating_mul(3);
 const METRICS_TIME_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
-/// As for the node's own PEM files.
+/// The largest PEM file, as on the node.
 const PEM_BYTES_MAX: usize = 256 << 10;
 
 /// Why [`Endpoint::fetch`] got no profile.
@@ -66,13 +66,13 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Without TLS.
+    /// An endpoint without TLS.
     #[must_use]
     pub fn new(admin: SocketAddr, token: Option<String>) -> Self {
         Self { admin, token, tls: None }
     }
 
-    /// Its address.
+    /// The address of the admin port.
     #[must_use]
     pub fn admin(&self) -> SocketAddr {
         self.admin

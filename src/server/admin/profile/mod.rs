@@ -110,7 +110,7 @@ impl Profiles {
         profile.map_err(Refusal::Failed)
     }
 
-    /// Whether one is being taken.
+    /// Whether a profile is being taken.
     #[cfg(test)]
     pub(super) fn is_running(&self) -> bool {
         self.is_running.load(Ordering::Acquire)

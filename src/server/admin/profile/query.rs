@@ -51,9 +51,9 @@ impl Format {
 /// A request for a profile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    /// Within [`SECONDS`].
+    /// How long to sample, within [`SECONDS`].
     pub seconds: u64,
-    /// Within [`HZ`].
+    /// The sampling rate, within [`HZ`].
     pub hz: u64,
     /// The form of the response.
     pub format: Format,

@@ -15,9 +15,9 @@ use std::collections::HashMap;
 use std::fmt;
 
 const FIRST_LINE: &str = "violet-profile 1";
-/// With fewer, the 95% confidence interval of a frame that has half of the samples is wider than ±7 points.
+/// Fewer samples cause a warning: the 95% confidence interval of a frame with half of them is then wider than ±7 points.
 const SAMPLES_MIN: u64 = 200;
-/// A node has fewer than ten.
+/// The most ELF objects in a parsed profile. A node has fewer than ten.
 const OBJECTS_MAX: usize = 256;
 
 /// The samples of one profile.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Its contents.
+/// The JSON contents of a profile's `.costs.json` file.
 #[derive(Debug, PartialEq)]
 pub struct Sidecar(Value);
 
@@ -32,7 +32,7 @@ impl Sidecar {
     /// Writes it beside a profile, unless that went to a pipe, a device or a link such as `/dev/stdout`.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// If the profile's metadata cannot be read or the sidecar cannot be written.
     pub fn write(mut self, profile: &Path) -> io::Result<()> {
         let file = fs::symlink_metadata(profile)?;
         self.0["profile_bytes"] = file.len().into();

@@ -24,15 +24,15 @@ const HEADROOM_BYTES: u64 = 74 << 20;
 const CGROUP_MARGIN_BYTES: u64 = 32 << 20;
 /// The RSS that a child may always have. It is enough for the symbol table, even of a debug build.
 const CHILD_BYTES_MIN: u64 = 48 << 20;
-/// The node buffers the child's output.
+/// The limit on the child's output, which the node buffers.
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 const ERROR_BYTES_MAX: u64 = 1 << 10;
-/// A child needs about a second of CPU time, but has a low priority.
+/// The child's timeout. It needs about a second of CPU time, but has a low priority.
 pub(super) const CHILD_TIME_MAX: Duration = Duration::from_secs(60);
 /// The time limit of the child process once the node is stopping.
 const STOPPING_TIME_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// About a tenth of a contended core.
+/// The child's nice value, which gives it about a tenth of a contended core.
 const NICENESS: i32 = 10;
 
 /// Starts the child process. Only the `violet` binary may use one.
@@ -106,7 +106,7 @@ impl Symbolizer {
 /// # Errors
 /// [`RenderError`] if another build took the profile.
 pub fn answer_node(raw: &Raw, format: Format, debug_memory_bytes: u64) -> Result<Vec<u8>, RenderError> {
-    // Both only protect the node further, so a sandbox may refuse them.
+    // The low priority and the OOM score only add protection for the node, so a sandbox may refuse them.
     let _ = rustix::process::setpriority_process(None, NICENESS);
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let Profile { mut body, warning, .. } = render(raw, format, Some(&own_program()), debug_memory_bytes)?;

@@ -88,7 +88,7 @@ fn function_name<'a>(
         .map(demangled)
 }
 
-/// A semicolon, as in an array type, would separate frames.
+/// Demangles a name. Semicolons, as in array types, become commas, because they separate frames in folded stacks.
 fn demangled(name: &[u8]) -> String {
     symbol(name).name().replace(';', ",")
 }

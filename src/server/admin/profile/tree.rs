@@ -4,16 +4,16 @@
 //! Stacks share the nodes of their common callers. Once the tree is full, a sample with a new frame counts for its
 //! innermost known caller, so a long profile loses detail but keeps its proportions.
 
-/// A minute of a busy node needs a fraction of this.
+/// The most nodes in the call tree. A one-minute profile of a busy server needs a fraction of this.
 pub(super) const NODES_MAX: usize = 1 << 16;
 /// Distinct thread names. A node has at most 256 workers.
 const THREADS_MAX: usize = 512;
-/// At most half are used, so probing is short and always ends.
+/// The size of the hash table. At most half of it is used, so probing is short and always ends.
 const SLOTS: usize = 2 * NODES_MAX;
 /// An empty slot, and the parent of a thread.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// As the kernel stores it, padded with zeros.
+/// A thread's name as the kernel stores it, padded with zeros.
 pub(super) type ThreadName = [u8; 16];
 
 /// A thread or a frame.

@@ -104,7 +104,8 @@ fn outliers(nodes: &[(SocketAddr, Growth)], Wait { heading, metric, cause }: &Wa
     .collect()
 }
 
-/// For a single node, or if most nodes are slow.
+/// Reports the worst p99 of at least [`LONG_SECONDS`]. This covers the cases without an outlier: a single node, or mostly
+/// slow ones.
 fn long(nodes: &[(SocketAddr, Growth)], Wait { heading, metric, cause }: &Wait) -> Vec<String> {
     let slow = ranked(nodes, |growth| growth.p99(metric).filter(|p99| LONG_SECONDS <= *p99));
     let (count, all) = (slow.len(), nodes.len());
