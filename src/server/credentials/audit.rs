@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// An event is logged this often at once, and then once per interval, like those of access control.
+/// The rate limit per event: a burst of this many lines, then one per [`LINE_INTERVAL`], as for access control events.
 const BURST_LINES: u32 = 10;
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -24,7 +24,7 @@ pub(crate) enum Incident {
     Plaintext,
     /// An admin request other than a health check came without a certificate.
     NoCertificate,
-    /// The caller counts these three.
+    /// The address is outside `allow-clients`. The caller updates the metric for this, `Full` and `Unproven`.
     NotAllowed,
     Full,
     Unproven,

@@ -39,7 +39,7 @@ pub(super) struct Reloader {
 struct Group {
     files: Vec<Watch>,
     has_changed: bool,
-    /// Why they are not fully in force.
+    /// Why the group's files are not fully in force.
     error: Option<FileError>,
 }
 

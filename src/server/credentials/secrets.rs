@@ -38,7 +38,8 @@ pub(crate) struct Secrets {
 struct Secret {
     file: File,
     role: Role,
-    /// What the file would be in each role.
+    /// The file's contents parsed as a cluster key. Each file is parsed in all three forms, to detect a secret with two
+    /// roles.
     as_cluster_key: Option<[u8; 32]>,
     as_key: Option<AccessKey>,
     as_text: Option<String>,
@@ -165,7 +166,8 @@ impl Secret {
         })
     }
 
-    /// Fails or returns a warning if it equals a stronger secret. It is a warning where released versions start.
+    /// Fails or returns a warning if this secret equals a stronger one. Combinations that released versions accept only
+    /// warn.
     fn compare(&self, stronger: &Self) -> Result<Option<String>, CredentialsError> {
         let is_same_key = self.as_key.is_some() && self.as_key == stronger.as_key;
         let is_same_text = self.as_text.is_some() && self.as_text == stronger.as_text;

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use serde_json::{Map, Value, json};
 
-/// The statistics must fit one datagram, so they get only so many warnings, and so many characters of a text.
+/// The most warnings in the statistics, and the most characters per text. The statistics must fit one datagram.
 const WARNINGS_MAX: usize = 4;
 const TEXT_CHARS_MAX: usize = 200;
 
@@ -15,7 +15,7 @@ pub(crate) struct Status {
     pub(super) shared_passwords: Vec<String>,
     /// The earliest expiry among the certificates in force, in Unix time.
     pub(crate) expires_at: Option<u64>,
-    /// Whether they are all valid, and what is or soon will be wrong with them.
+    /// Whether all certificates are valid now, and their worst current or upcoming problem.
     pub(super) certificate_problem: Option<(bool, String)>,
     /// Why a changed file is not fully in force.
     pub(crate) reload_error: Option<String>,
