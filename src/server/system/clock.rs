@@ -42,32 +42,33 @@ fn nanos_since_boot() -> u64 {
     FIRST.elapsed().as_nanos() as u64
 }
 
-/// The standard library's conversions take more code than the call itself, and every wakeup reads the clock several times.
+/// Reads a clock in nanoseconds. The standard library's conversions take more code than the call itself, and every wakeup
+/// reads the clock several times.
 #[inline(never)]
 fn nanos_of(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
     u64::try_from(time.tv_sec).map_or(0, |seconds| seconds * 1_000_000_000 + time.tv_nsec as u64)
 }
 
-/// Tells when a datagram came, by the wall clock's time that the kernel stamped it with.
+/// Converts the kernel's wall-clock receive timestamps to [`Instant`]s.
 ///
-/// That clock may be set while datagrams wait. What was stamped before then is converted by how far it was ahead
-/// before.
+/// The wall clock may be stepped while datagrams wait. Timestamps from before the step are converted with the old offset.
 #[derive(Debug, Default)]
 pub(crate) struct Stamps {
     /// How far the wall clock is ahead of [`Clock`], in nanoseconds.
     ahead: i64,
     ahead_before: i64,
     seen_at: Instant,
-    /// When it was last seen as it was before it was set.
+    /// The last comparison of the clocks before the wall clock was stepped.
     before_until: Instant,
 }
 
 impl Stamps {
-    /// A smaller difference may be the time between the looks at the two clocks, and does no harm.
+    /// A larger change of the offset counts as a clock step. A smaller one may be the delay between the two reads, and is
+    /// harmless.
     const SET_MIN_NANOS: u64 = 500_000_000;
 
-    /// Compares the clocks, each time before stamps are read.
+    /// Updates the offset between the clocks. Call it before converting each batch of timestamps.
     pub(crate) fn look(&mut self, now: Instant, wall_nanos: u64) {
         let ahead = wall_nanos.wrapping_sub(now.as_nanos()) as i64;
         if Self::SET_MIN_NANOS < ahead.abs_diff(self.ahead) {
@@ -76,7 +77,7 @@ impl Stamps {
         (self.ahead, self.seen_at) = (ahead, now);
     }
 
-    /// When something was stamped so; never later than now.
+    /// Converts a timestamp. The result is never later than the last [`Self::look`].
     pub(crate) fn moment(&self, stamp_nanos: u64) -> Instant {
         let moment =
             |ahead: i64| Instant::from_nanos((stamp_nanos as i64).wrapping_sub(ahead).max(0).unsigned_abs());
