@@ -68,7 +68,7 @@ impl KeyPair {
         self.broken_link()
     }
 
-    /// What is wrong with the chain at any time.
+    /// A message if the chain has several certificates, but none of them has issued the first.
     pub(crate) fn broken_link(&self) -> Option<String> {
         self.is_unlinked.then(|| "none of the other certificates has issued the first".to_owned())
     }

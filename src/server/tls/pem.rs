@@ -17,7 +17,7 @@ pub(crate) fn text_of(bytes: &[u8]) -> String {
     text::decode(bytes.to_vec()).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// Its lines without comments and indentation, each after a newline.
+/// A file's lines without comments and indentation, each after a newline.
 fn lines_of(bytes: &[u8]) -> String {
     let text = text_of(bytes).replace('\u{feff}', "");
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -43,7 +43,7 @@ pub(super) fn certificates(bytes: &[u8]) -> Vec<Result<Certificate, String>> {
     text.split(BEGIN).enumerate().skip(1).map(parse).collect()
 }
 
-/// At least one certificate.
+/// Parses all certificates of a file. Fails if there is none or any is unusable.
 pub(super) fn chain(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
     let chain: Vec<_> = certificates(bytes).into_iter().collect::<Result<_, _>>()?;
     if chain.is_empty() { Err(none_in(bytes)) } else { Ok(chain) }

@@ -41,7 +41,7 @@ impl Validity {
             .map(|problem| if index == 0 { problem } else { format!("section {}: {problem}", index + 1) })
     }
 
-    /// What an operator must know at this Unix time.
+    /// A message if, at this Unix time, the certificate has expired, expires soon or is not yet valid.
     #[must_use]
     pub fn problem(&self, now: u64) -> Option<String> {
         let lead = WARNING_SECONDS.min(self.not_after.saturating_sub(self.not_before) / 4);
