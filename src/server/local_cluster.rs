@@ -8,13 +8,11 @@
 //! command is not. In the end exactly the processes that it started are stopped; should this process
 //! itself be killed, the nodes notice and end (`serve --exit-with-parent`).
 //!
-//! On another address than loopback other machines reach it. Where they know that by another name, `clients.txt` has the
-//! list for them.
+//! On a non-loopback address, other machines can reach the cluster. With `--public`, `clients.txt` is their server list.
 //!
-//! Files, all in one directory: `servers.txt`, `cluster.key`, `pids.txt`, `admins.txt`, and `node-I.log` per node. With data that is
-//! to stay there is `data/` beside them: a directory `node-I` per node, and the key that the cluster keeps.
-//! `cluster.lock` is empty; it is locked as long as a cluster uses the directory, so that a second one
-//! cannot write over the files of the first.
+//! Files, all in one directory: `servers.txt`, `cluster.key`, `pids.txt`, `admins.txt`, and `node-I.log` per node. With
+//! `--data` there is also `data/`, with a directory `node-I` per node and the persistent cluster key. `cluster.lock` is
+//! empty, and is locked while a cluster uses the directory, so that a second one cannot overwrite its files.
 
 mod error;
 mod readiness;
@@ -40,7 +38,7 @@ use violet_client::{Client, Format};
 
 /// Most nodes of a local cluster.
 pub const NODES_MAX: usize = 256;
-/// How long so many nodes may take to find each other.
+/// The startup timeout for a cluster of this size.
 fn join_time_max(nodes: usize) -> Duration {
     Duration::from_secs(30.max(nodes as u64))
 }
@@ -49,9 +47,9 @@ fn join_time_max(nodes: usize) -> Duration {
 const STOP_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long a node with data may take to exit. It waits up to 10 s for its disk, and killing it earlier would lose writes.
 const DATA_STOP_TIME_MAX: Duration = Duration::from_secs(12);
-/// How long nodes with data wait for those that the last cluster had and this one has not.
+/// How long nodes with data wait for members of the previous run that were not started again.
 const AWAIT_SECONDS: u64 = 5;
-/// How often processes are looked at.
+/// How often the child processes are polled.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines shown of the log of a node that died.
 const LOG_LINES_SHOWN: usize = 20;
@@ -63,9 +61,9 @@ pub struct Plan {
     pub program: PathBuf,
     /// Number of nodes, 1 to [`NODES_MAX`].
     pub nodes: usize,
-    /// The address of this machine at which they listen.
+    /// The local IP address on which the nodes listen.
     pub host: IpAddr,
-    /// By which name or address clients elsewhere reach it, if that is another one.
+    /// The name or address by which remote clients reach this machine, if it differs from `host`.
     pub public: Option<String>,
     /// Port of the first node; the others follow.
     pub port: u16,
@@ -160,7 +158,7 @@ fn node_config(plan: &Plan) -> Result<Config, ClusterError> {
     Ok(config)
 }
 
-/// Each node would otherwise start a worker for every core of the machine.
+/// Divides the cores among the nodes unless `workers` is set. Each would otherwise size its pool for the whole machine.
 fn with_share_of_cores(plan: &Plan, config: &Config, cores: usize) -> Plan {
     let mut plan = plan.clone();
     if config.workers == 0 {
@@ -171,8 +169,7 @@ fn with_share_of_cores(plan: &Plan, config: &Config, cores: usize) -> Plan {
     plan
 }
 
-/// The layout that the nodes understand. Asking in the other one would not do: a raw node would run whatever command the
-/// envelope's bytes happen to spell.
+/// The wire format that the nodes accept. A raw node would misread a protobuf envelope as an arbitrary command.
 fn format(config: &Config) -> Format {
     match config.protocol {
         Protocol::Raw => Format::Raw,
@@ -202,7 +199,7 @@ fn nth_address(host: IpAddr, first_port: u16, index: usize) -> Result<SocketAddr
 }
 
 fn check_ports(addresses: &[SocketAddr]) -> Result<(), ClusterError> {
-    // All at once, so that a list with a port twice would be noticed, too.
+    // All sockets stay open until the end, which also detects a duplicate port.
     let mut held = Vec::with_capacity(addresses.len());
     for address in addresses {
         let sockets = UdpSocket::bind(address).and_then(|udp| Ok((udp, TcpListener::bind(address)?)));
@@ -299,7 +296,7 @@ impl Files {
         }
         if let Some(data) = &self.data {
             command.arg("--data").arg(data.join(format!("node-{index}")));
-            // All nodes start now. Who is not there soon was left out.
+            // All nodes start together, so a member that does not appear soon is not part of this run.
             command.arg(format!("--await-members-s={AWAIT_SECONDS}"));
         }
         for (name, value) in &plan.settings {
@@ -327,8 +324,8 @@ impl Files {
     }
 }
 
-/// Takes a directory for this process. The system lets it go when the file is closed, and that is when
-/// the process ends at the latest, however it ends; the nodes do not inherit it.
+/// Locks the cluster's directory until the file is closed or the process ends in any way. The nodes do not inherit the
+/// lock.
 fn lock(directory: &Path) -> Result<File, ClusterError> {
     let path = directory.join("cluster.lock");
     let file = File::create(&path).map_err(|error| cannot("write", &path, error))?;
@@ -349,7 +346,7 @@ fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ClusterError> {
     fs::write(path, bytes).map_err(|error| cannot("write", path, error))
 }
 
-/// Other users may not read it.
+/// Writes a key file that is not world-readable.
 fn write_key(path: &Path, bytes: &[u8]) -> Result<(), ClusterError> {
     write_file(path, &[])?;
     // Some file systems have no modes. The nodes then warn.
@@ -377,8 +374,7 @@ impl NodeProcess {
         if self.ended.is_some() {
             return None;
         }
-        // An error means that there is nothing to wait for any more, which cannot be while we hold the
-        // child; then the next look tells.
+        // An error is unexpected while the child is unreaped. The next check retries.
         self.ended = self.child.try_wait().ok().flatten();
         self.ended
     }
@@ -417,12 +413,12 @@ enum Joined {
 /// The processes that were started; dropping it stops them.
 struct Cluster {
     nodes: Vec<NodeProcess>,
-    /// How long they may take to end.
+    /// How long the nodes may take to exit after SIGTERM.
     stop_time_max: Duration,
 }
 
 impl Cluster {
-    /// Waits until all nodes in a row count all members, have compared what they hold and know their links.
+    /// Waits until all nodes in a row count all members, have finished syncing and have measured their links.
     fn wait_for_members(
         &mut self,
         mut client: Client,

@@ -9,7 +9,7 @@ use violet_client::{Client, overview};
 /// The nodes that have yet to report that they are ready.
 pub(super) struct Readiness {
     nodes: usize,
-    /// The first one is polled next.
+    /// The indexes of the nodes to poll, the next one first.
     pub(super) waiting: VecDeque<usize>,
 }
 
@@ -39,7 +39,7 @@ impl Readiness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Count {
     pub(super) members: usize,
-    /// It knows what it is to hold, and holds it.
+    /// The node has finished syncing and measured its links, or lost partitions wait for an operator.
     pub(super) settled: bool,
 }
 
