@@ -29,7 +29,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What the user should know about the settings.
+/// Prints the warnings about the settings and credentials.
 pub fn warn(config: &Config, credentials: &Credentials, members: &[SocketAddr]) {
     if startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");

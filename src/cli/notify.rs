@@ -25,13 +25,13 @@ const STATUS_CHARACTERS_MAX: usize = 1_000;
 
 /// Why the node is not ready yet.
 pub enum Phase {
-    /// With the failed lookup.
+    /// Waiting for DNS. The text describes the failed lookup.
     Resolving(String),
     Loading,
     Bootstrapping,
     AwaitingMembers,
     Joining,
-    /// With the reason, if it is known.
+    /// The cluster refuses this node. The text is the reason, if known.
     Refused(Option<String>),
 }
 

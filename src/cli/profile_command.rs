@@ -16,7 +16,7 @@ use violet::admin::profile::{
 use violet::server::credentials::read_token;
 use violet_cli_support::text;
 
-/// Each node takes a thread and a connection.
+/// The most nodes to profile with `--nodes`. Each takes a thread and a connection.
 const NODES_MAX: usize = 512;
 const LIST_BYTES_MAX: usize = 1 << 20;
 /// The flags that need a running node.
@@ -140,8 +140,8 @@ fn endpoint(matches: &ArgMatches, admin: SocketAddr) -> Result<Endpoint, Failure
     })?)
 }
 
-/// Asks for addresses first. A node of another build or an earlier release refuses that at once. A single one is then asked to
-/// resolve the symbols itself.
+/// Takes a profile, preferably as raw addresses whose symbols are resolved here. A node of another build or an earlier
+/// release refuses that at once. If it is the only node and there is no `--binary`, it is asked to resolve them itself.
 fn take(
     endpoints: &[Endpoint],
     query: &Query,

@@ -12,7 +12,7 @@ use violet::server::{Clock, startup};
 use violet_cli_support::text;
 use violet_client::servers::ServersError;
 
-/// The delay between lookups doubles from the first to the second.
+/// The initial and the longest delay between lookups. The delay doubles with each retry.
 const DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 
 /// The startup state and the seeds that did not resolve, or the lookup that must succeed first.

@@ -86,7 +86,7 @@ fn look_up(name: &str) -> Result<SocketAddr, String> {
 
 /// Warnings about misspelt variables, which would otherwise be ignored silently.
 pub fn unknown_variables() -> impl Iterator<Item = String> {
-    /// Of the other programs.
+    /// The variables that Violet's other programs read.
     const OTHERS: [&str; 4] =
         ["VIOLET_ENCRYPT", "VIOLET_ENDING_CLUSTER", "VIOLET_INVENTORY", "VIOLET_SERVERS"];
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
