@@ -6,14 +6,14 @@
 use super::{Id, Size};
 use crate::sorted::{CompactSort, VecMap};
 
-/// A member gets the partitions that the gossip layout gives it up to this much of an even share. Each exception costs a
-/// second move.
+/// A partition goes to its target in the gossip layout while that member's load stays within this multiple of an even
+/// share. A partition that is recovered elsewhere must move a second time.
 const SHARE_MAX: f64 = 1.1;
 
 /// A partition to recover.
 #[derive(Clone, Copy, Debug)]
 pub struct Orphan {
-    /// Which.
+    /// The partition's number.
     pub partition: u16,
     /// Its last known size.
     pub size: Size,
@@ -23,7 +23,7 @@ pub struct Orphan {
     pub assignee: Option<Id>,
 }
 
-/// The further partitions for each member, given its free bytes.
+/// Assigns the partitions that have no assignee yet, within each member's free bytes. Returns them by member.
 #[must_use]
 pub fn assign(mut orphans: Vec<Orphan>, free_bytes: &VecMap<Id, u64>) -> VecMap<Id, Vec<u16>> {
     // Partitions of unknown size still count.
@@ -39,7 +39,7 @@ pub fn assign(mut orphans: Vec<Orphan>, free_bytes: &VecMap<Id, u64>) -> VecMap<
     orphans.compact_sort_by(|a, b| {
         b.assignee.is_some().cmp(&a.assignee.is_some()).then(share(b.size).total_cmp(&share(a.size)))
     });
-    // Targets come first, so that the exceptions do not take their room.
+    // The first pass places partitions on their targets, so that the remaining partitions do not take that room.
     for is_last_pass in [false, true] {
         orphans.retain(|orphan| {
             let after = |id: &Id| {

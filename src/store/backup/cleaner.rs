@@ -10,7 +10,7 @@ use crate::log::{EPOCHS_MAX, Log};
 use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 
-/// The log may be this many times as long as the live data, or this many segments.
+/// Routine cleaning starts when the log exceeds both this multiple of the live data and [`SEGMENTS_MIN`] segments.
 const LOG_SHARE: u64 = 2;
 const SEGMENTS_MIN: u64 = 4;
 /// An epoch takes this fraction (1/n) of the live data, and at least a segment.
@@ -21,33 +21,33 @@ const ROOM_WAIT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 struct Epoch {
     number: u64,
-    /// None of its entries is in an earlier segment, or before this log offset.
+    /// Where the epoch begins: none of its entries precedes this segment or the log offset `offset`.
     segment: SegmentNumber,
     offset: u64,
     begun_at: Instant,
 }
 
 impl Epoch {
-    /// Whether a segment from its first on has lost all copies.
+    /// Whether the epoch's first segment, or a later one, has lost all its copies.
     fn is_damaged(&self, replicator: &Replicator) -> bool {
         replicator.closed.newest_lost().is_some_and(|lost| self.segment <= lost)
     }
 }
 
-/// The work that is due.
+/// A cleaning pass that the caller must run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pass {
     /// Append the records of this epoch again.
     pub epoch: u64,
-    /// It has requests that may still be retried, so append the completion records too.
+    /// The epoch has requests that may still be retried, so append the completion records too.
     pub is_early: bool,
 }
 
-/// The epochs of one log.
+/// Tracks the epochs of one log and decides when to clean them.
 #[derive(Debug)]
 pub struct Cleaner {
     epochs: VecDeque<Epoch>,
-    /// The first needed log offset, once the log is fsynced up to the second.
+    /// Pending releases: the first log offset still needed, and the offset that must be fsynced before the release.
     releases: VecDeque<(u64, u64)>,
     /// The completion records of the epochs before this one have been appended again.
     completions_from: u64,
@@ -58,7 +58,7 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// For a new log, all of whose records have the current epoch.
+    /// A cleaner for a new log, all of whose records have the current epoch.
     #[must_use]
     pub fn new(now: Instant, log: &Log, segment_bytes: usize, reply_window: Duration) -> Self {
         let first = Epoch { number: log.epoch(), segment: 0, offset: log.written(), begun_at: now };
@@ -136,7 +136,7 @@ impl Cleaner {
         self.lacks_room_since.is_none_or(|since| now.since(since) < ROOM_WAIT)
     }
 
-    /// The pass is complete.
+    /// Ends a pass: drops the oldest epoch, and schedules the release of its segments after the next fsync.
     pub fn on_passed(&mut self, log: &Log) {
         self.epochs.pop_front();
         self.releases.extend(self.epochs.front().map(|oldest| (oldest.offset, log.request_sync())));

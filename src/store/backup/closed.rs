@@ -17,9 +17,9 @@ const FSYNC_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 struct Holder {
     backup: Backup,
-    /// Since when its fsync is awaited.
+    /// When the master began to wait for this copy's fsync; `None` once it is fsynced.
     unsynced_since: Option<Instant>,
-    /// It is active, and its fsync is not overdue.
+    /// Whether the backup is an active member whose fsync is not overdue.
     is_present: bool,
     is_leaving: bool,
 }
@@ -36,13 +36,13 @@ struct Segment {
 /// A segment that needs another copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// Which.
+    /// The segment's name.
     pub name: Name,
     /// Its committed bytes.
     pub length: u32,
-    /// The members that it can be read from, and all that have it.
+    /// The holders from which the segment can be read now.
     pub sources: Vec<Id>,
-    /// See `sources`.
+    /// All members that have a copy, including absent ones.
     pub holders: Vec<Id>,
 }
 
@@ -110,7 +110,7 @@ impl ClosedSegments {
         self.derive();
     }
 
-    /// Takes the active members from the register.
+    /// Updates each segment's holders from the layout register's active members, and drops lost and surplus copies.
     pub fn follow(&mut self, now: Instant, members: &[Candidate]) {
         let members: VecMap<Id, &Candidate> = members.iter().map(|it| (it.backup.id, it)).collect();
         for segment in self.segments.values_mut() {
@@ -149,7 +149,7 @@ impl ClosedSegments {
             self.segments.iter().rfind(|(_, it)| it.present().next().is_none()).map(|(number, _)| *number);
     }
 
-    /// Takes a backup's report of an fsync, or its refusal, which may mean damage.
+    /// Handles a backup's report of an fsync, or its refusal, which may mean damage.
     pub fn on_ack(&mut self, from: Id, ack: &Ack) {
         if ack.is_refused {
             self.to_audit.insert(from);

@@ -11,12 +11,13 @@ const REQUEST: u8 = 21;
 /// The most copies that an inventory or an audit lists; the others follow in further pages.
 pub const COPIES_PER_PAGE: usize = 4_096;
 
-/// Precedes one chunk for a backup, or nothing in a probe.
+/// The header of an append to a backup. One chunk follows it, unless it is a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Append {
-    /// Which segment.
+    /// The segment's name.
     pub name: Name,
-    /// The process that is meant. A restarted backup has forgotten its fences, so it must not answer for its predecessor.
+    /// The incarnation of the addressed backup. A restarted backup has forgotten its fences, so it must not answer for
+    /// its predecessor.
     pub incarnation: u64,
     /// The chunk's offset.
     pub at: u32,
@@ -29,45 +30,46 @@ pub struct Append {
 /// A backup's state of one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
-    /// Which segment.
+    /// The segment's name.
     pub name: Name,
-    /// The sender's process.
+    /// The incarnation of the backup that sends this acknowledgement.
     pub incarnation: u64,
-    /// The highest stamp that it has received. The log was not fenced here afterwards.
+    /// The highest stamp that the backup has received. It had not fenced the log when that stamp arrived.
     pub stamp: u64,
-    /// The bytes that it has without a gap.
+    /// The length of the contiguous prefix that the backup has received.
     pub received: u32,
     /// How many of the received bytes are fsynced.
     pub synced: u32,
-    /// It takes no more: the log is fenced, the copy is gone or damaged, or the disk is full. Only the name is valid.
+    /// The backup refuses further appends: the log is fenced, the copy is gone or damaged, or the disk is full. Only
+    /// the name is valid.
     pub is_refused: bool,
 }
 
 /// What a copy says about the end of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Condition {
-    /// It has all that this member has acknowledged for the segment, and no trailer.
+    /// The copy has all that this member has acknowledged for the segment, and no trailer.
     Open,
     /// Like `Open`, but a restart found no end mark, which a power cut or a truncation may have removed.
     Torn,
-    /// It may lack an end: its process crashed with buffered writes, or it is damaged, or it is being re-replicated.
+    /// The copy may be truncated: its process crashed with buffered writes, or it is damaged, or it is being re-replicated.
     Unproven,
-    /// It has a trailer.
+    /// The copy has a trailer.
     Closed,
 }
 
-/// One item of an inventory.
+/// Describes one segment copy in a backup's inventory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CopyInfo {
-    /// Which segment.
+    /// The segment's number.
     pub segment: SegmentNumber,
     /// Its valid bytes, without a trailer.
     pub length: u32,
-    /// It has more than a header.
+    /// Whether the copy has log entries after its header.
     pub has_entries: bool,
-    /// See [`Condition`].
+    /// Whether the copy is open, closed or possibly truncated.
     pub condition: Condition,
-    /// From its header.
+    /// The log digest from the copy's header.
     pub digest: Digest,
     /// The backups in its header, if it is torn.
     pub backups: Vec<Id>,
@@ -76,7 +78,7 @@ pub struct CopyInfo {
 /// A page of the copies of one log on one backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
-    /// In ascending order.
+    /// The copies, by ascending segment number.
     pub copies: Vec<CopyInfo>,
     /// Where the next page begins.
     pub next: Option<SegmentNumber>,
@@ -92,10 +94,10 @@ pub struct Inventory {
 pub enum Request {
     /// Fences a dead log, and lists its copies from a segment on.
     Fence(LogId, SegmentNumber),
-    /// The entries of these partitions, in ascending order, within so many bytes of a segment, from a cursor on. So many
-    /// nodes replay the log.
+    /// Fetches the entries of `partitions` (ascending) within the first `length` bytes of a segment, starting at
+    /// `cursor`. `readers` is the number of nodes that replay the log.
     Entries { name: Name, length: u32, partitions: Vec<u16>, cursor: u32, readers: u16 },
-    /// The chunks at the start of a range.
+    /// Reads whole chunks from the start of a byte range of a copy.
     Read(Name, Range<u32>),
     /// Stores the chunks that follow the request in a new copy. A master numbers its requests, so that a late one is refused.
     Write { name: Name, at: u32, serial: u64 },
@@ -114,9 +116,9 @@ pub enum Response {
     Chunks,
     /// The backup has buffered the chunks.
     Written,
-    /// The buffer is full; repeat the request.
+    /// The buffer is full; retry the request.
     Busy,
-    /// The listed copies that it lacks.
+    /// The segments of an audit's list that the backup lacks.
     Missing(Vec<SegmentNumber>),
     /// The copy is gone or damaged, the log is fenced, or the disk is full.
     Refused,

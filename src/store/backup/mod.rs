@@ -34,7 +34,7 @@ use names::to_bytes;
 pub struct Buffers {
     /// Entries that the backups have not acknowledged.
     pub log_bytes: usize,
-    /// Replies that wait for them.
+    /// Replies that wait for the backups' acknowledgements.
     pub reply_bytes: usize,
     /// Other masters' entries that are not written yet.
     pub store_bytes: usize,

@@ -20,7 +20,7 @@ pub struct LogId {
     pub since: u64,
 }
 
-/// A segment. It displays as the name of its file.
+/// Identifies a segment. `Display` prints its file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "their types say it")]
 pub struct Name {
@@ -46,12 +46,12 @@ pub struct Backup {
 pub struct Size {
     /// The memory that it takes.
     pub bytes: u64,
-    /// Its keys.
+    /// The number of its keys.
     pub records: u64,
 }
 
 impl Name {
-    /// The inverse of its display.
+    /// Parses a segment's file name, as `Display` prints it.
     #[must_use]
     pub fn parse(file_name: &str) -> Option<Self> {
         let mut parts = file_name.strip_suffix(".segment")?.split('-');

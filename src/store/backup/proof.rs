@@ -27,18 +27,18 @@ pub enum Gap {
 /// A segment to replay.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Part {
-    /// Which.
+    /// The segment's number.
     pub segment: SegmentNumber,
-    /// How much of it.
+    /// The number of bytes to replay.
     pub length: u32,
-    /// Who has that. All nodes should ask the first, so that it is read once.
+    /// The backups that have at least `length` bytes. All nodes should ask the first, so that the segment is read once.
     pub holders: Vec<Id>,
 }
 
-/// A log as far as it can be read.
+/// The replay plan for the readable part of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Plan {
-    /// The oldest first.
+    /// The segments to replay, oldest first.
     pub parts: Vec<Part>,
     /// No earlier segment has a request that may still be retried.
     pub recent: SegmentNumber,

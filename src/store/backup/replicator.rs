@@ -25,9 +25,9 @@ use std::collections::VecDeque;
 /// The settings of a log.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// The copies of each segment.
+    /// The number of copies of each segment.
     pub backups: usize,
-    /// Backups acknowledge with their fsync.
+    /// Whether backups acknowledge only after fsync.
     pub is_sync: bool,
     /// A head is closed at this length.
     pub segment_bytes: usize,
@@ -37,10 +37,10 @@ pub struct Settings {
     pub bugs: Bugs,
 }
 
-/// One log of this node.
+/// Replicates one of this node's logs to its backups.
 #[derive(Debug)]
 pub struct Replicator {
-    /// Which log.
+    /// The log's ID.
     pub id: LogId,
     /// The segments before the head.
     pub closed: ClosedSegments,
@@ -48,7 +48,7 @@ pub struct Replicator {
     pub scatter: Scatter,
     settings: Settings,
     rollover: Rollover,
-    /// The head and its digest, and the previous one until it is closed.
+    /// The head segment's stream and digest. `previous` holds the former head until it is closed.
     head: Option<(Stream, Digest)>,
     previous: Option<Stream>,
     /// The head takes no further chunk, and is closed once it has drained.
@@ -64,7 +64,7 @@ pub struct Replicator {
     taken: u64,
     committed: u64,
     synced: u64,
-    /// For each commit after `synced`: its segment, the length of that, and the log offset.
+    /// For each commit after `synced`: its segment, that segment's committed length, and the log offset.
     unsynced: VecDeque<(SegmentNumber, u32, u64)>,
 }
 
@@ -140,7 +140,7 @@ impl Replicator {
         Some((self.head(), head.followers.iter().map(|it| it.backup.id).collect()))
     }
 
-    /// Takes the log's anchor and the active members from the register.
+    /// Applies the layout register's current anchor for this log and its list of active members.
     pub fn follow(&mut self, now: Instant, anchor: SegmentNumber, members: &[Candidate]) {
         self.rollover.on_anchor(anchor);
         let streams = self.head.iter_mut().map(|(head, _)| head).chain(&mut self.previous);
@@ -163,7 +163,7 @@ impl Replicator {
         self.first = self.first.max(first);
     }
 
-    /// Whether released segments wait for that digest.
+    /// Whether released segments are not freed yet, because no fsynced digest excludes them.
     #[must_use]
     pub fn is_releasing(&self) -> bool {
         self.closed.has_before(self.first)
@@ -240,7 +240,7 @@ impl Replicator {
         self.round = Some((self.stamp, self.taken));
     }
 
-    /// Takes a backup's acknowledgement.
+    /// Handles a backup's acknowledgement.
     pub fn on_ack(&mut self, now: Instant, from: Id, ack: &Ack) {
         if ack.name.log == self.id {
             let streams = self.head.iter_mut().map(|(head, _)| head).chain(&mut self.previous);

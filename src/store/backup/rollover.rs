@@ -12,7 +12,7 @@
 
 use super::SegmentNumber;
 
-/// What the newest segment waits for.
+/// The state of a rollover: what the new head waits for before it accepts writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// Its backups must store the header.
@@ -21,11 +21,11 @@ pub enum Step {
     Close,
     /// The register must name it.
     Anchor,
-    /// Nothing.
+    /// The rollover is complete, and the head accepts writes.
     Write,
 }
 
-/// The progress of one log.
+/// The rollover state machine of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Rollover {
     head: SegmentNumber,
@@ -47,13 +47,14 @@ impl Rollover {
         self.head
     }
 
-    /// See [`Step`].
+    /// What the head is waiting for.
     #[must_use]
     pub fn step(&self) -> Step {
         self.step
     }
 
-    /// Gives up the head for a new one. If it never took writes, it may be open on a backup, and only an anchor disowns it.
+    /// Starts a new head and returns its number. If the old head never took writes, it may still be open on a backup,
+    /// and only an anchor in the register invalidates it.
     pub fn begin(&mut self) -> SegmentNumber {
         *self = Self { head: self.head + 1, step: Step::Open, may_close: self.step == Step::Write };
         self.head

@@ -9,12 +9,12 @@ use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The members that are compared for one copy.
+/// The number of random members that are compared for each copy.
 const CANDIDATES: usize = 5;
 /// A member that has refused or stalled is a last resort for this long.
 const AVOID_FOR: Duration = Duration::from_secs(10);
 
-/// Another active member.
+/// Another active member, which may be chosen as a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// Its process.
@@ -23,11 +23,11 @@ pub struct Candidate {
     pub site: u64,
     /// It is about to leave the cluster.
     pub is_leaving: bool,
-    /// Its disk.
+    /// Its used and free disk space.
     pub room: Room,
 }
 
-/// The state of one master.
+/// Chooses the backups for one master's segments.
 #[derive(Debug)]
 pub struct Scatter {
     site: u64,
@@ -36,7 +36,7 @@ pub struct Scatter {
 }
 
 impl Scatter {
-    /// For a master on this site.
+    /// Creates the placement state of a master in the failure domain `site`.
     #[must_use]
     pub fn new(site: u64, seed: u64) -> Self {
         Self { site, random: seed, avoided: VecMap::new() }

@@ -33,10 +33,10 @@ pub enum Kind {
     CopiedHeader,
     /// Whole log entries.
     Entries,
-    /// Nothing: a later segment exists.
+    /// An empty chunk that closes the segment: a later segment exists.
     Trailer,
-    /// Nothing: the file of a head ends here. A backup puts it after each write and overwrites it with the next, so a
-    /// truncated file lacks it. It is no part of the segment, and [`chunks`] stops at it.
+    /// An empty chunk that marks the end of a head's file. A backup puts it after each write and overwrites it with the
+    /// next, so a truncated file lacks it. It is no part of the segment, and [`chunks`] stops at it.
     EndMark,
 }
 
@@ -54,7 +54,7 @@ pub struct Digest {
 /// The first chunk of a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// What else belongs to the log.
+    /// Identifies the log's other segments.
     pub digest: Digest,
     /// The processes that get the segment while it is the head.
     pub backups: Vec<Backup>,
@@ -80,7 +80,7 @@ impl Header {
         to_bytes(self, vec![FORMAT])
     }
 
-    /// `None` for another format.
+    /// Decodes a header chunk's payload; `None` if it is malformed or has another format version.
     #[must_use]
     pub fn decode(payload: &[u8]) -> Option<Self> {
         postcard::from_bytes(payload.strip_prefix(&[FORMAT])?).ok()
@@ -126,7 +126,7 @@ pub fn chunks(name: Name, mut at: usize, mut bytes: &[u8]) -> impl Iterator<Item
     })
 }
 
-/// Marks the valid first bytes of a segment as those of a later copy.
+/// Changes the kind of the header chunk at the start of `bytes` to [`Kind::CopiedHeader`], if that chunk is valid.
 pub fn mark_as_copied(name: Name, bytes: &mut [u8]) {
     let head =
         chunks(name, 0, bytes).next().map(|header| chunk_head(name, 0, Kind::CopiedHeader, header.payload));

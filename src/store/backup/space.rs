@@ -14,18 +14,18 @@ const MARGIN_BYTES: u64 = 2 * HEAD_BYTES_MIN;
 const LIVE_PERCENT: u64 = 30;
 /// Cleaning is urgent when the log takes this percentage.
 const CLEAN_PERCENT: u64 = 40;
-/// A segment takes at most this fraction (1/n) of the quota, but may always have this many bytes.
+/// A segment takes at most this fraction (1/n) of the quota, but may always have [`SEGMENT_BYTES_MIN`].
 const SEGMENT_SHARE: u64 = 64;
 const SEGMENT_BYTES_MIN: u64 = 32 << 10;
-/// An epoch, and the writes by which clients may outrun the cleaner, take at most this fraction.
+/// An epoch, and the writes by which clients may outrun the cleaner, take at most this fraction (1/n) of the quota.
 const STEP_SHARE: u64 = 16;
 
-/// The disk of one backup.
+/// The used and free disk space of one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Room {
     /// The bytes of its copies.
     pub stored_bytes: u64,
-    /// The space for further ones.
+    /// The bytes available for further copies.
     pub spare_bytes: u64,
 }
 
@@ -33,7 +33,7 @@ impl Room {
     /// Stands for a backup that reports nothing.
     pub const UNLIMITED: Self = Self { stored_bytes: 0, spare_bytes: 1 << 48 };
 
-    /// Whether masters need to know it.
+    /// Whether the backup's space is limited, so that masters need to know it.
     #[must_use]
     pub fn is_limited(self) -> bool {
         self.spare_bytes < Self::UNLIMITED.spare_bytes
@@ -71,25 +71,25 @@ impl Room {
 /// What the backups' disks allow for one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// Its length if all logs grew until the disks are full.
+    /// The log's length if all logs grew until the disks are full.
     pub total_bytes: u64,
     /// How much it can grow now.
     pub spare_bytes: u64,
 }
 
-/// What a log holds.
+/// The sizes of a log's contents.
 #[derive(Clone, Copy, Debug)]
 pub struct Contents {
-    /// All entries, also those that no backup has yet.
+    /// The bytes of all entries, including those that no backup has yet.
     pub log_bytes: u64,
-    /// The last entry of each record.
+    /// The bytes of the latest entries of all records.
     pub live_bytes: u64,
-    /// The completion records, if they were appended again.
+    /// The bytes that the completion records would take if they were appended again.
     pub completion_bytes: u64,
 }
 
 impl Quota {
-    /// For a log with this many copies on the other members.
+    /// The quota of a log that keeps `backups` copies of each segment on the disks in `rooms`.
     #[must_use]
     pub fn of(rooms: &[Room], backups: usize) -> Self {
         let longest = |bytes: fn(&Room) -> u64| {

@@ -18,14 +18,14 @@ struct Indexed {
     bytes: u32,
 }
 
-/// One segment.
+/// A verified segment in memory, with its entries indexed by partition.
 #[derive(Debug)]
 pub struct Split {
     name: Name,
     bytes: Vec<u8>,
-    /// By partition, then by offset.
+    /// Sorted by partition, then by offset.
     entries: Vec<Indexed>,
-    /// The nodes that have got their last page.
+    /// The number of recovering nodes that have fetched their last page.
     served: u16,
 }
 
@@ -112,12 +112,13 @@ pub fn page(bytes: &[u8]) -> Option<Page<'_>> {
 #[derive(Debug, Default)]
 pub struct Cache {
     splits: VecDeque<Split>,
-    /// The segments that were read so far.
+    /// The number of cache misses, each of which reads a segment.
     pub reads: u64,
 }
 
 impl Cache {
-    /// The split of so many bytes of a segment, which this many nodes will fetch. `load` gets a buffer to reuse.
+    /// Returns the indexed first `length` bytes of a segment, which `readers` nodes will fetch. On a miss it calls
+    /// `load` with a buffer to reuse.
     pub fn get(
         &mut self,
         (name, length, readers): (Name, u32, u16),

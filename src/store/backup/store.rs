@@ -36,9 +36,9 @@ const WRITE_BYTES: usize = 192 << 10;
 /// The process that runs a store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Owner {
-    /// As masters name it.
+    /// This process's identity, by which masters address it.
     pub backup: Backup,
-    /// No process from this start on has lost what it had acknowledged.
+    /// The start count from which on no process on this directory has lost acknowledged data.
     pub intact_since: u64,
     /// The injected bugs.
     pub bugs: Bugs,
@@ -48,7 +48,7 @@ pub struct Owner {
 struct Copy {
     /// Differs from that of any earlier copy of the segment, whose disk tasks may still be running.
     serial: u64,
-    /// `None` if it is unreadable. The sizes are dropped with the trailer.
+    /// The segment's header; `None` if it is unreadable. Its partition sizes are dropped when the trailer arrives.
     header: Option<Header>,
     header_bytes: u32,
     /// It was written while the segment was the head.
@@ -58,7 +58,7 @@ struct Copy {
     is_torn: bool,
     /// The length of its valid part, if it is quarantined.
     valid: Option<u32>,
-    /// Its bytes so far, with a trailer. The file has the first `written`; then come `writing` and `buffer`.
+    /// The bytes received so far, including any trailer. The file has the first `written`; `writing` and `buffer` follow.
     received: u32,
     written: u32,
     synced: u32,
@@ -66,10 +66,10 @@ struct Copy {
     /// `writing` and the end mark after it, if any.
     marked: Bytes,
     buffer: Vec<u8>,
-    /// Chunks that have overtaken another, by offset.
+    /// Chunks that arrived out of order, by offset.
     early: BTreeMap<u32, Vec<u8>>,
     stamp: u64,
-    /// When its oldest byte that no fsync has begun for arrived, and the length that the master wants fsynced at once.
+    /// When the oldest byte arrived that no fsync covers yet. `urgent` is the length that must be fsynced at once.
     dirty_since: Option<Instant>,
     urgent: u32,
 }
@@ -79,7 +79,7 @@ struct LogState {
     is_fenced: bool,
     /// The newest head that this process has opened. A late header must not open an empty one again.
     newest_head: SegmentNumber,
-    /// The newest bulk request of the master.
+    /// The highest serial number among the master's bulk requests.
     serial: u64,
 }
 
@@ -177,7 +177,7 @@ impl Store {
         &self.owner.bugs
     }
 
-    /// Takes a chunk of a head, or a probe. Returns the answer, and whether to wake the disk thread.
+    /// Handles a chunk of a head, or a probe. Returns the answer, and whether to wake the disk thread.
     pub fn append(&mut self, now: Instant, append: &Append, chunk: &[u8]) -> (Ack, bool) {
         let Append { name, incarnation, at, stamp, wants_sync } = *append;
         if inject!(self, restarted_backups_acknowledge) {
@@ -234,7 +234,7 @@ impl Store {
         (Ack { received: copy.received, synced: copy.synced, ..ack }, wakes)
     }
 
-    /// If nothing is left to write, waiting would not help.
+    /// Whether the write buffers accept `bytes` more. They always do if nothing is left to write, as waiting would not help.
     fn has_room(&self, bytes: usize) -> bool {
         self.buffered_bytes + bytes <= self.buffered_bytes_max
             || self.dirty.iter().all(|it| self.copies[it].written == self.copies[it].received)
@@ -275,7 +275,7 @@ impl Store {
         is_newest && !log.is_fenced
     }
 
-    /// Takes chunks of a segment that is being re-replicated.
+    /// Buffers chunks of a segment that is being re-replicated.
     pub fn write(&mut self, now: Instant, (name, at, serial): (Name, u32, u64), bytes: &[u8]) -> Response {
         if !self.admits(name.log, serial) || !self.has_space(bytes.len()) {
             return Response::Refused;

@@ -10,7 +10,7 @@ use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The bounds and the start of the unacknowledged bytes per backup.
+/// The minimum, maximum and initial congestion window: the unacknowledged bytes per backup.
 const WINDOW_BYTES_MIN: u32 = CHUNK_BYTES_MAX as u32;
 const WINDOW_BYTES_MAX: u32 = 512 << 10;
 const WINDOW_BYTES_FIRST: u32 = 128 << 10;
@@ -37,7 +37,7 @@ struct Chunk {
     at: u32,
     head: [u8; CHUNK_HEAD_BYTES],
     payload: Bytes,
-    /// Set if it has entries.
+    /// The log offset after the chunk's entries; `None` for a header or trailer.
     log_end: Option<u64>,
 }
 
@@ -52,7 +52,7 @@ impl Chunk {
 pub struct Follower {
     /// Its process.
     pub backup: Backup,
-    /// It will not take the rest.
+    /// The backup has refused an append, restarted, stalled or become inactive, and gets no further chunks.
     pub has_failed: bool,
     /// The bytes that it has fsynced.
     pub synced: u32,
@@ -66,19 +66,19 @@ pub struct Follower {
     window_bytes: u32,
     /// The stamp of the last probe and `sent` at that time, until it is answered.
     probe: Option<(u64, u32)>,
-    /// When something was last sent or gained, and the last gain with the probes since.
+    /// The time of the last send or progress. `stall` holds when the wait for progress began, and the probes sent since.
     active_at: Instant,
     stall: Option<(Instant, u32)>,
 }
 
-/// One segment on its way.
+/// The transfer of one segment to its backups.
 #[derive(Debug)]
 pub struct Stream {
-    /// Which segment.
+    /// The segment's name.
     pub name: Name,
     /// Its backups.
     pub followers: Vec<Follower>,
-    /// Backups acknowledge with their fsync.
+    /// Whether a chunk counts as acknowledged only once it is fsynced.
     is_sync: bool,
     /// The chunks after the offset `committed`.
     chunks: VecDeque<Chunk>,
@@ -130,7 +130,7 @@ impl Stream {
         self.committed
     }
 
-    /// Whether that is everything.
+    /// Whether no chunk is waiting to be committed.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.chunks.is_empty()
@@ -153,7 +153,7 @@ impl Stream {
         self.chunks.drain(..).filter_map(|chunk| Some((chunk.payload, chunk.log_end?)))
     }
 
-    /// Takes a backup's acknowledgement of this segment.
+    /// Handles a backup's acknowledgement of this segment.
     pub fn on_ack(&mut self, now: Instant, from: Id, ack: &Ack) {
         let Some(it) = self.followers.iter_mut().find(|it| it.backup.id == from) else { return };
         if ack.is_refused || ack.incarnation != it.backup.incarnation {
@@ -233,7 +233,7 @@ impl Stream {
         is_waiting
     }
 
-    /// Asks the backups that have not reported an fsync of all they have.
+    /// Probes each backup that has received more than it has reported as fsynced.
     pub fn poll_fsyncs(&self, transport: &mut impl Transport) {
         for it in self.followers.iter().filter(|it| it.synced < it.received && !it.has_failed) {
             let append = Append {

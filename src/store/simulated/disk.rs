@@ -1,4 +1,4 @@
-//! The disk of a machine: it outlives processes, and a power cut takes what was not synced.
+//! A simulated machine's disk. It survives process restarts, but a power cut may lose whatever was not fsynced.
 
 mod damage;
 
@@ -11,7 +11,7 @@ use violet_link::Rng;
 
 const ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
-/// A slot, and the page of it that begins at this byte.
+/// A page's address: its slot and its byte offset there.
 type Place = (u32, usize);
 
 /// Files whose pages are durable only after a sync.
@@ -56,20 +56,20 @@ impl Disk {
         Self { slots_max, ..self }
     }
 
-    /// From now on there is room for so many slots; 0 = for any number.
+    /// Changes the disk's capacity to `slots_max` slots; 0 is unlimited.
     pub fn limit(&mut self, slots_max: u32) {
         self.slots_max = slots_max;
     }
 
-    /// Every write fails after so many more pages, as on a copy-on-write filesystem; `None` lifts the limit.
+    /// Makes every write fail after `pages` more pages, as on a full copy-on-write filesystem; `None` lifts the limit.
     pub fn limit_writes(&mut self, pages: Option<usize>) {
         self.writable_pages = pages;
     }
 
-    /// Does a task.
+    /// Executes one of the log's disk tasks.
     ///
     /// # Panics
-    /// When it is about a slot that there is not, or not about whole pages.
+    /// If the task names an invalid slot, or a write is not page-aligned.
     pub fn execute(&mut self, task: &Task) -> Outcome {
         match task {
             Task::Make { slot } if *slot < self.slots => self.erase(*slot),
@@ -135,19 +135,19 @@ impl Disk {
         Ok(())
     }
 
-    /// A sync of this slot fails.
+    /// Simulates a failed fsync: the slot's dirty pages stay readable, but later fsyncs skip them.
     pub fn fail(&mut self, slot: u32) {
         let is_of_slot = |(other, _): &Place, _: &mut Vec<u8>| *other == slot;
         self.lost_pages.extend(self.unsynced_pages.extract_if(.., is_of_slot));
     }
 
-    /// A bit of a slot is flipped.
+    /// Flips one bit of the byte at offset `at` of a slot.
     pub fn damage(&mut self, slot: u32, at: usize) {
         let place = (slot, at / PAGE_BYTES * PAGE_BYTES);
         self.pages.entry(place).or_insert_with(|| vec![0; PAGE_BYTES])[at % PAGE_BYTES] ^= 1;
     }
 
-    /// A bit is flipped of some page that was written.
+    /// Simulates bit rot: flips one bit in a random written page.
     pub fn rot(&mut self, rng: &mut Rng) {
         if !self.pages.is_empty() {
             let (slot, at) = *self.pages.keys().nth(rng.index(self.pages.len())).expect("there are so many");
@@ -155,7 +155,7 @@ impl Disk {
         }
     }
 
-    /// Of what was not synced, some pages stay, some do not, and some are torn.
+    /// Simulates a power cut: each page that was not fsynced is randomly kept, reverted or torn.
     pub fn lose_power(&mut self, rng: &mut Rng) {
         self.segments.lose_power(rng);
         let mut pages = std::mem::take(&mut self.unsynced_pages);

@@ -18,14 +18,14 @@ struct File {
     is_unreadable: bool,
 }
 
-/// What may happen to a file.
+/// A kind of damage to a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
     /// A bit is flipped.
     Flip,
-    /// It ends early.
+    /// The file is truncated at any offset.
     Truncate,
-    /// It ends early, between two chunks.
+    /// The file is truncated at a chunk boundary.
     Shorten,
     /// It is deleted.
     Unlink,
@@ -46,18 +46,18 @@ pub struct SegmentDisk {
 }
 
 impl SegmentDisk {
-    /// Gives the disk this size, even if that takes from the reserve, or an unlimited one.
+    /// Sets the disk's size, shrinking the reserve if necessary; `None` is unlimited.
     pub fn resize(&mut self, size_bytes: Option<u64>) {
         self.size_bytes = size_bytes;
         self.reserve_bytes = self.reserve_bytes.min(self.available_bytes());
     }
 
-    /// Other programs take all free space, or the disk becomes unlimited.
+    /// With `is_full`, simulates other programs taking all free space. Otherwise makes the disk unlimited.
     pub fn fill(&mut self, is_full: bool) {
         self.resize(is_full.then(|| self.used_bytes() + self.reserve_bytes));
     }
 
-    /// A measurement.
+    /// The current size of the reserve and the free space.
     #[must_use]
     pub fn space(&self) -> DiskSpace {
         DiskSpace {
@@ -86,7 +86,7 @@ impl SegmentDisk {
         }
     }
 
-    /// Does a task.
+    /// Executes a write, fsync or deletion.
     pub fn execute(&mut self, task: &Task) -> Outcome {
         match task {
             _ if self.has_lost(task) => {}
@@ -153,7 +153,7 @@ impl SegmentDisk {
         }
     }
 
-    /// Damages some segment in some way, and sometimes the heads file with it.
+    /// Applies random damage to a random segment, and sometimes also to the heads file.
     pub fn rot(&mut self, rng: &mut Rng) {
         const KINDS: [Damage; 5] =
             [Damage::Flip, Damage::Truncate, Damage::Shorten, Damage::Unlink, Damage::Spoil];
@@ -166,7 +166,7 @@ impl SegmentDisk {
         }
     }
 
-    /// See the module's text.
+    /// Simulates a power cut. The heads file is lost, and data or new files that were not fsynced may be.
     pub fn lose_power(&mut self, rng: &mut Rng) {
         self.heads.clear();
         self.files.retain(|_, File { bytes, synced, is_linked, .. }| {

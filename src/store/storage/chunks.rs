@@ -1,25 +1,25 @@
-//! The memory of the engine, in chunks of one size.
+//! The storage engine's memory, mapped in fixed-size chunks.
 //!
-//! A chunk is mapped from the system and backed by large pages where the kernel has them: page walks
-//! are most of what a lookup costs otherwise. It does not come from the allocator, whose large pages
-//! would round every thread's small heap up by megabytes, and which would keep what a wipe-out frees.
+//! A chunk is an anonymous mapping, backed by huge pages where the kernel has them, because page walks otherwise
+//! dominate the cost of a lookup. It bypasses the allocator: with huge pages, that would round every thread's small
+//! heap up by megabytes, and it would retain the memory that a WIPEOUT frees.
 
 use super::Budget;
 use memmap2::MmapMut;
 use std::io;
 use std::sync::Arc;
 
-/// Bytes of a chunk: one large page of x86-64 and of most others.
+/// The size of a chunk: one huge page on x86-64 and most other architectures.
 pub const CHUNK_BYTES: usize = 2 * 1024 * 1024;
 
-/// Chunks are short when fewer than one in so many are left, and when two are.
+/// Memory counts as short when less than this fraction (1/n) of the chunks is free, or fewer than two chunks are.
 const SHORT_SHARE: usize = 16;
 
-/// Where chunks come from.
+/// Maps chunks and charges them to the memory budget.
 #[derive(Debug)]
 pub struct Chunks {
     budget: Arc<Budget>,
-    /// Bytes of the budget that are left to others.
+    /// The bytes that chunks must leave to the budget's other users.
     leave_bytes: usize,
     #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
     huge_pages: bool,
@@ -33,13 +33,13 @@ impl Chunks {
         Self { budget, leave_bytes, huge_pages }
     }
 
-    /// What the chunks are taken from.
+    /// The budget to which chunks are charged.
     #[must_use]
     pub fn budget(&self) -> &Arc<Budget> {
         &self.budget
     }
 
-    /// Most chunks that there can be.
+    /// The maximum number of chunks that the budget allows.
     #[must_use]
     pub fn count_max(&self) -> usize {
         self.budget.limit_bytes().saturating_sub(self.leave_bytes) / CHUNK_BYTES
@@ -52,13 +52,13 @@ impl Chunks {
         self.budget.limit_bytes().saturating_sub(others.max(self.leave_bytes))
     }
 
-    /// Whether others have used more than half of what chunks leave to them.
+    /// Whether less than half of `leave_bytes` is still free for the budget's other users.
     #[must_use]
     pub fn crowd_others(&self) -> bool {
         self.budget.limit_bytes() < self.budget.used_bytes() + self.leave_bytes / 2
     }
 
-    /// Whether few would be left after this many were returned.
+    /// Whether free chunks would still be scarce after `returned` chunks went back to the budget.
     #[must_use]
     pub fn are_short(&self, returned: usize) -> bool {
         let few = (self.count_max() / SHORT_SHARE).max(2) * CHUNK_BYTES;
@@ -74,7 +74,7 @@ impl Chunks {
     /// Maps a chunk of zeros.
     pub(super) fn map(&self) -> io::Result<MmapMut> {
         let memory = map_aligned(CHUNK_BYTES)?;
-        // A kernel without large pages refuses the advice; then small ones serve.
+        // A kernel without huge pages rejects the advice and uses normal pages.
         #[cfg(target_os = "linux")]
         if self.huge_pages {
             let _ = memory.advise(memmap2::Advice::HugePage);
@@ -83,11 +83,11 @@ impl Chunks {
     }
 }
 
-/// Maps memory that begins at a multiple of its length, as large pages do.
+/// Maps memory that is aligned to its own length, as huge pages require.
 ///
-/// Linux sees to that itself since 6.7. Before, a mapping begins where the last one ends, or fills a gap; so what is
-/// too much is filled first. Other threads map memory as well, so this may fail; then the memory is as good, only
-/// slower.
+/// Linux aligns such mappings itself since 6.7. Older kernels place a mapping next to the previous one or in a gap, so
+/// this function pads with a temporary mapping and retries. Other threads map memory too, so the result may still be
+/// unaligned, which only makes it slower.
 ///
 /// # Errors
 /// The kernel has no memory.

@@ -7,11 +7,11 @@ use crate::log::{Entry, Location, ReadSlot};
 use violet_client::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Enough for the largest item. It leaves 43 bits to the hash.
+/// The fingerprint bits that hold the value's length: enough for the largest item, leaving 43 bits for the hash.
 const LENGTH_BITS: u32 = 21;
 const _: () = assert!(violet_client::members::item::BYTES_MAX < 1 << LENGTH_BITS);
 
-/// Where a value is, and how to recognise it.
+/// A value's location in the log, and a fingerprint that verifies the bytes read from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ColdValue {
     /// The log entry of its record.

@@ -1,4 +1,4 @@
-//! A short summary of a partition's records, by which two holders find out where they differ.
+//! A hash summary of a partition's records, which two replicas compare to find where they differ.
 //!
 //! A partition's keys fall into [`LEAVES`] leaves, by the low bits of the hash whose top bits choose the partition. A
 //! leaf's sum adds up one number per record, tombstones included: a hash of its key, its version and whether it is a
@@ -6,11 +6,10 @@
 //! version may differ, so theirs are. So the sum can be kept while records come and go, at the price of two short
 //! hashes per change, and does not depend on their order.
 //!
-//! The sum wraps around and is not an exclusive or. With the latter a contribution that is counted twice
-//! counts for nothing, so a record held twice, or two with equal contents, would look like none. Besides,
-//! any 65 records have a part whose contributions cancel, which is found by plain elimination. Neither is
-//! proof against a client that picks keys to make sums collide, as the hash is not: then a difference
-//! stays unseen until one of the keys is written again.
+//! The sum is a wrapping addition, not XOR. With XOR, a record that is counted twice, or two with equal hashes, would
+//! cancel out. Also, any 65 records have a subset that cancels, which Gaussian elimination finds. The hash is not
+//! cryptographic, so neither method resists a client that picks keys to make sums collide. Such a difference stays
+//! undetected until one of the keys is written again.
 //!
 //! All hashes are xxh3 over little-endian numbers and the same on every machine, because members
 //! exchange sums. Not here: which records differ ([`Engine::scan`](super::Engine::scan) tells) and what
@@ -20,7 +19,7 @@ use super::Meta;
 use violet_client::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Parts of a partition that are compared one by one; a set of them fits a `u32`.
+/// The number of hash buckets (leaves) per partition, which are compared separately. A set of leaves fits a `u32`.
 pub const LEAVES: usize = 32;
 
 /// The set of all leaves.
@@ -39,7 +38,7 @@ fn leaf_of_hash(key_hash: u64) -> usize {
     key_hash as usize % LEAVES
 }
 
-/// One sum per leaf; see the module's text.
+/// A partition's digest: the sum of the record hashes in each leaf.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest {
     leaves: [u64; LEAVES],
@@ -58,20 +57,20 @@ impl Digest {
         &self.leaves
     }
 
-    /// Counts a record in, and returns its [hash](hash_of).
+    /// Adds a record to the digest, and returns its [hash](hash_of).
     pub fn add(&mut self, key: &Key, meta: &Meta) -> u64 {
         let (leaf, contribution) = contribution(xxh3_64(key.as_bytes()), meta);
         self.leaves[leaf] = self.leaves[leaf].wrapping_add(contribution);
         contribution
     }
 
-    /// Counts a record out that was counted in.
+    /// Removes a record that was added earlier.
     pub fn subtract(&mut self, key: &Key, meta: &Meta) {
         let (leaf, contribution) = contribution(xxh3_64(key.as_bytes()), meta);
         self.leaves[leaf] = self.leaves[leaf].wrapping_sub(contribution);
     }
 
-    /// Replaces a record that was counted in, hashing the key only once. Returns the new record's [hash](hash_of).
+    /// Replaces a record that was added earlier, hashing the key only once. Returns the new record's [hash](hash_of).
     #[inline(always)]
     pub fn replace(&mut self, key: &Key, old: &Meta, new: &Meta) -> u64 {
         let key_hash = xxh3_64(key.as_bytes());
@@ -80,8 +79,8 @@ impl Digest {
         new
     }
 
-    /// One number for all: equal if the leaves are, and 0 exactly if all of them are 0, which they are
-    /// for a partition without records (and for another one with a probability of 2^-64 or less).
+    /// A hash of all leaves. It is 0 exactly if all leaves are 0, which holds for an empty partition, and for any other
+    /// with a probability of at most 2^-64.
     #[must_use]
     #[inline]
     pub fn root(&self) -> u64 {

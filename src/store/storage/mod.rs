@@ -55,7 +55,7 @@ impl<'a> Record<'a> {
 pub struct Meta {
     /// The write's version.
     pub version: Version,
-    /// It is a tombstone.
+    /// Whether the record is a tombstone.
     pub removed: bool,
     /// The client-supplied version. For a set, that of the newest value if the set was decoded, otherwise 0.
     pub client_version: i32,
@@ -105,7 +105,7 @@ pub type Precondition<'a> = &'a mut dyn FnMut(Option<Meta>) -> Option<Version>;
 pub enum Written {
     /// The record was stored.
     Stored {
-        /// There was a value.
+        /// Whether the key had a value before the write.
         existed: bool,
     },
     /// The existing record is at least as new.
@@ -113,7 +113,7 @@ pub enum Written {
         /// The existing record is a value.
         existed: bool,
     },
-    /// No memory.
+    /// The write was refused, usually for lack of memory or disk space.
     NoSpace,
 }
 
@@ -233,13 +233,14 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Option<Written>;
 
-    /// From now on, a value that this checkpoint covers is late. Returns the late values since the last call.
+    /// Seals a checkpoint: a value stored from now on is late if its version precedes the checkpoint. Returns the
+    /// partitions that have stored late values since the last call.
     fn seal(&self, checkpoint: tally::Checkpoint) -> tally::Arrivals;
 
     /// A partition's tally, which starts with the first call.
     fn tally(&self, partition: u16) -> tally::Tally;
 
-    /// Starts it again. Call it after the partition has lost values that nothing supersedes.
+    /// Resets a partition's tally to its current digest. Call it after the partition has lost values that nothing supersedes.
     fn restart_tally(&self, partition: u16);
 
     /// Checks, versions and writes a record atomically; `None` if the precondition declined. The precondition runs under
@@ -287,7 +288,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Looks a key up without its bytes.
     fn meta(&self, partition: u16, key: &Key) -> Option<Meta>;
 
-    /// Drops a record, leaving no tombstone, unless it is newer than `version`. Returns whether it has.
+    /// Drops a record, leaving no tombstone, unless it is newer than `version`. Returns whether it was dropped.
     fn undo(&self, partition: u16, key: &Key, version: Version) -> bool;
 
     /// Drops the records of one page whose version time is at most `floor`, which is read under that page's lock. Returns their

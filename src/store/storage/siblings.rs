@@ -2,35 +2,32 @@
 //! (Preguiça et al. 2012; Almeida et al. 2014, "Scalable and accurate causality tracking for eventually
 //! consistent stores").
 //!
-//! Each write is an event with a name of its own, a [`Dot`]: the process that coordinated it, and a count. A set
-//! remembers which events it has *seen*, for each writer all up to one count, and the values of those that nothing has
-//! replaced. What was seen and has no value is superseded. A client reads the values with a [`CausalContext`], which
-//! says what was seen, and hands it back with the value that is to replace them. Exactly the values that it read go,
-//! and the new one stands beside all others. So two clients that write at the same time both keep their values. A
-//! client that writes n times with an old context adds n values, but brings back none that was replaced, however the
-//! writes are interleaved. Version vectors alone cannot do that: they name the values that a server has seen, not the
-//! one that it has just written.
+//! Each write is an event with a unique ID, a [`Dot`]: the coordinating process and a counter. A set holds a version
+//! vector of the events that it has *seen*, and the values that nothing has replaced. An event that was seen but has no
+//! value is superseded. A client reads the values with a [`CausalContext`], a copy of that vector, and sends it back
+//! with its next write. The write replaces exactly the values that were read, and becomes a sibling of all others. Two
+//! concurrent writers therefore both keep their values. A client that writes n times with an old context adds n values,
+//! but resurrects none, however the writes interleave. Version vectors alone cannot do that: they identify the values
+//! that a server has seen, not the one that it has just written.
 //!
-//! **Counts are times.** A count is the writer's hybrid clock, or one more than the last count if that is
-//! larger. So a key that was removed and forgotten, and is written again, does not start from 1 below what
-//! a late replica remembers, which would make the new value look superseded (riak_kv issue 679). What it
-//! takes from the caller: a writer is one process with one state per key. A node that loses a set while
-//! its process lives, by a wipe-out or a partition that it hands over, must write under a new id. Else the values that
-//! it wrote before and has forgotten count as superseded by its next write. [`Dot::writer_after`] makes the ids, and
-//! the engine counts the losses.
+//! **Counters are timestamps.** A counter is the writer's hybrid clock, or the last counter plus one if that is larger.
+//! A key that is written again after its tombstone was collected thus does not restart from 1, below what a stale
+//! replica remembers, which would make the new value look superseded (riak_kv issue 679). The caller must ensure that a
+//! writer is one process with one state per key. A running node that loses a set, by WIPEOUT or a partition handoff,
+//! must write under a new ID. Otherwise its next write would supersede the earlier values that it has forgotten.
+//! [`Dot::writer_after`] derives the IDs, and the engine counts the losses.
 //!
-//! **Records of all kinds are sets** ([`Siblings::of_record`]), so that they can be merged in any order. A
-//! tombstone is the empty set, a plain value a set of one; both say that nothing from *before* their time
-//! is left, for that is what the last writer wins means. A set keeps the latest such time. Without it a
-//! value that was removed would come back from a replica that missed the removal and got the next set.
-//! [`join`] says which record two of them make.
+//! **Every record converts to a set** ([`Siblings::of_record`]), so records can be merged in any order. A tombstone is
+//! the empty set, and a plain value a set of one. Under last-write-wins, both delete every value from *before* their
+//! time, and a set keeps the latest such time. Without it, a replica that missed a delete but got the next set would
+//! resurrect the deleted value. [`join`] merges two records.
 //!
-//! **Merging** is the join of a semilattice, so replicas agree whatever the order and number of merges.
-//! Two limits bend that, and both keep to one rule for all replicas. *The cap* (16 values, 60,000 bytes)
-//! forgets the oldest values by time. They count as superseded from then on, so sets only ever grow in what they know,
-//! and replicas that go on exchanging sets agree. *Pruning* (60 writers) forgets writers that the set has seen, the
-//! longest unused first and never a writer of a value that is still there. It can bring a superseded value back, from a
-//! replica that slept while 60 other writers came, and then merges are not associative; it can never lose a value.
+//! **Merging** is a semilattice join, so replicas converge whatever the order and number of merges. Two limits weaken
+//! that, and all replicas apply them alike. *The cap* (16 values, 60,000 bytes) drops the oldest values. They count as
+//! superseded from then on, so a set's history only grows, and replicas that keep exchanging sets converge. *Pruning*
+//! (60 writers) drops the least recently used writers from the version vector, but never the writer of a current value.
+//! A replica that was offline while 60 other writers appeared can then resurrect a superseded value, and merges are no
+//! longer associative. Pruning never loses a value.
 //!
 //! Deliberately not here: the network, and any defence against contexts that are made up or belong to another key: a
 //! client that hands one in may overwrite the key anyway. A context from the far future is refused
@@ -49,26 +46,27 @@ use violet_client::wire::siblings::{CONTEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLI
 use violet_client::wire::{self, Context, VALUE_BYTES_MAX, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Most writers that a set remembers to have seen, and so most in a context.
+/// The most writers in a set's version vector, and therefore in a context.
 pub const WRITERS_MAX: usize = 60;
-/// Most single events that a set remembers beyond what it has seen in full.
+/// The most superseded dots that a set keeps outside its version vector.
 pub const SUPERSEDED_MAX: usize = 16;
 /// Longest encoding of a set.
 pub const SET_BYTES_MAX: usize = SIBLINGS_BYTES_MAX;
-/// How far ahead of the time of a write its context may be: a day, which no clock that was ever right is
-/// wrong by. Without it, a made-up context could use up all counts of a writer.
+/// How far a context's counters may be ahead of the write's time: one day, which exceeds any plausible clock drift.
+/// Without this limit, a forged context could exhaust a writer's counter.
 pub const CONTEXT_AHEAD_NANOS_MAX: u64 = 24 * 60 * 60 * 1_000_000_000;
 
-/// A writer and a count.
+/// The encoded length of a dot: a writer and a counter.
 const DOT_BYTES: usize = 16;
 /// The encoded length of a dot and the time of its last use.
 const SEEN_BYTES: usize = DOT_BYTES + 8;
-/// What a value takes beside its bytes: the place of its writer, count, time, version, length.
+/// The encoded bytes that precede each value: writer index, counter, time, client version and length.
 const VALUE_OVERHEAD_BYTES: usize = 1 + 8 + 8 + 4 + 2;
-/// The layout's number, a time and three counts, and as many writers and events as there may be.
+/// The longest encoding of a set without its values: the layout byte, `gone_before`, three counts, the version vector
+/// and the superseded dots.
 const HEAD_BYTES_MAX: usize = 12 + WRITERS_MAX * SEEN_BYTES + SUPERSEDED_MAX * DOT_BYTES;
-/// What is left for values, overhead included. It does not depend on the number of writers, so that
-/// replicas that know more writers do not cut earlier.
+/// The encoded bytes available for values, including their overhead. The limit ignores the actual number of writers, so
+/// that replicas that know more writers do not drop values earlier.
 const VALUES_BYTES_MAX: usize = SET_BYTES_MAX - HEAD_BYTES_MAX;
 /// A value stays while all newer ones together take no more than this. Its own length does not count: if
 /// it did, a long value could go and leave room for older ones that another replica, which cut later, has
@@ -78,24 +76,24 @@ const NEWER_BYTES_MAX: usize = VALUES_BYTES_MAX - VALUE_OVERHEAD_BYTES - VALUE_B
 const _: () = assert!(1 + DOT_BYTES + WRITERS_MAX * DOT_BYTES <= CONTEXT_BYTES_MAX);
 const _: () = assert!(SIBLINGS_MAX <= WRITERS_MAX && WRITERS_MAX <= u8::MAX as usize);
 
-/// The name of one write: no two writes have the same.
+/// The unique ID of one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
     /// The process that coordinated it; a random number drawn at its start.
     pub writer: u64,
-    /// Larger at each write of that process to that key.
+    /// Increases with each write by the same process to the same key.
     pub counter: u64,
 }
 
 impl Dot {
-    /// The id under which a process writes to a key after it has lost this many sets that it kept.
+    /// The writer ID that a process uses after it has dropped sibling sets `losses` times.
     #[must_use]
     pub fn writer_after(process: u64, losses: u64) -> u64 {
         if losses == 0 { process } else { xxh3_64_with_seed(&process.to_le_bytes(), losses) }
     }
 }
 
-/// What a set has seen of one writer: all events up to a count.
+/// One writer's entry in a version vector: the set has seen all of its events up to `counter`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     counter: u64,
@@ -104,7 +102,7 @@ struct Seen {
     used_at: u64,
 }
 
-/// The writers that a set has seen.
+/// A set's version vector, by writer ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Writers(VecMap<u64, Seen>);
 
@@ -113,7 +111,7 @@ impl Writers {
         self.0.get(&dot.writer).is_some_and(|seen| dot.counter <= seen.counter)
     }
 
-    /// Takes note of an event and all before it, and of a use of them.
+    /// Advances the writer's counter to at least `dot`, and its last use to at least `used_at`.
     fn raise(&mut self, dot: Dot, used_at: u64) {
         let seen = self.0.entry(dot.writer).or_insert(Seen { counter: dot.counter, used_at });
         seen.counter = dot.counter.max(seen.counter);
@@ -125,7 +123,7 @@ impl Writers {
         self.0.iter().map(|(&writer, seen)| Dot { writer, counter: seen.counter })
     }
 
-    /// Forgets writers beyond [`WRITERS_MAX`], the longest unused first, but none that is needed.
+    /// Drops the least recently used writers beyond [`WRITERS_MAX`], except those for which `is_needed` holds.
     fn prune(&mut self, is_needed: impl Fn(u64) -> bool) {
         let excess = self.0.len().saturating_sub(WRITERS_MAX);
         if excess == 0 {
@@ -140,8 +138,8 @@ impl Writers {
     }
 }
 
-/// What a client has seen of a key: all that the set had seen which it read, or that, and one event of its
-/// own. The event is named alone because others of the same writer before it may be unknown to the client.
+/// What a client has seen of a key: the version vector of the set that it read, and optionally the dot of its own last
+/// write. That dot is separate, because the client may not have seen the same writer's earlier events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CausalContext {
     /// The last event seen of each writer, in the order of the writers.
@@ -157,9 +155,9 @@ impl CausalContext {
         self.largest_counter() <= time.saturating_add(CONTEXT_AHEAD_NANOS_MAX)
     }
 
-    /// The context after a write with this context that got this dot. It has seen nothing more than the
-    /// client has, in particular no value that was there beside it. An own write before this one is left
-    /// out: a set that has this one has replaced it.
+    /// The context to return for a write that carried this context and was assigned `dot`. It covers no concurrent
+    /// sibling, because the client has not read those. The client's previous dot is omitted: any set that has the new
+    /// write has already replaced that one.
     #[must_use]
     pub fn after(&self, dot: Dot) -> Self {
         Self { seen: self.seen.clone(), own: Some(dot) }
@@ -183,7 +181,7 @@ impl CausalContext {
     }
 }
 
-/// A value with its time. The order is only used to choose the same one of two that claim one dot.
+/// A value with its write time. `Ord` only breaks the tie between two values with the same dot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Written {
     time: u64,
@@ -193,7 +191,7 @@ struct Written {
 
 impl Written {
     fn of(value: Value<'_>, time: u64) -> Self {
-        // A longer one would not be read again. The wire lets none through.
+        // A longer value could not be decoded again. The wire format rejects such values.
         assert!(value.bytes.len() <= VALUE_BYTES_MAX, "a value of {} bytes", value.bytes.len());
         Self { time, client_version: value.version, bytes: value.bytes.into() }
     }
@@ -214,43 +212,42 @@ impl Written {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Siblings {
     seen: Writers,
-    /// Single events that a client has replaced before they came here. Nearly always empty: they go as
-    /// soon as a merge brings what their writers have seen.
+    /// Dots that a client has replaced before they reached this replica. Nearly always empty: a dot is removed as soon
+    /// as `seen` covers it.
     superseded: VecSet<Dot>,
     values: VecMap<Dot, Written>,
     /// Values from before this time are gone: the key was removed, or overwritten by a plain PUT.
     gone_before: u64,
 }
 
-/// What a write made of a set.
+/// The result of [`Siblings::update`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Updated {
     /// The set with the new value.
     pub siblings: Siblings,
-    /// The name of the write. Together with the request's context it gives the reply's, so a repeated
-    /// reply needs no more than this: see [`CausalContext::after`].
+    /// The write's ID. [`CausalContext::after`] derives the reply's context from it and the request's context, so the
+    /// reply to a retry needs nothing else.
     pub dot: Dot,
 }
 
-/// What two records of one key are together.
+/// The result of merging two records of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// The one that was there: it has all of the other.
+    /// Keep the existing record: the incoming one adds nothing.
     Old,
-    /// The one that came: it has all of the other, or it replaces it.
+    /// Store the incoming record: it includes or replaces the existing one.
     New,
-    /// Neither: a set of both.
+    /// Store a new set that merges both records.
     Both {
         /// The newer of the two versions.
         version: Version,
-        /// All that is left of both.
+        /// The merged set.
         siblings: Siblings,
     },
 }
 
-/// Joins two records of one key. What is no set replaces all that is older; a set takes in what it has
-/// not seen. Commutative but for what is called old and new; records of equal versions may still differ
-/// when both are sets.
+/// Merges two records of one key. If the newer one is a sibling set, it absorbs the older; otherwise it replaces it.
+/// Commutative, except that `Old` and `New` swap. Two sets may differ even if their versions are equal.
 #[must_use]
 pub fn join(old: &Record<'_>, new: &Record<'_>) -> Joined {
     let new_is_newer = old.version < new.version;
@@ -271,7 +268,7 @@ pub fn join(old: &Record<'_>, new: &Record<'_>) -> Joined {
 }
 
 impl Siblings {
-    /// What a record of any kind says; `None` for a set that is none.
+    /// Converts a record of any form to a set; `None` for a malformed set or an oversized value.
     ///
     /// # Panics
     /// As [`Self::from_plain`].
@@ -293,14 +290,14 @@ impl Siblings {
     /// A plain PUT as a set of one value, which has seen what its writer wrote before.
     ///
     /// # Panics
-    /// When the value is longer than [`VALUE_BYTES_MAX`], which the wire lets no value be.
+    /// If the value is longer than [`VALUE_BYTES_MAX`]. The wire format rejects such values.
     #[must_use]
     pub fn from_plain(version: Version, value: Value<'_>) -> Self {
         Self::default().replaced_by(version, value)
     }
 
-    /// A plain PUT over this set: it replaces all that is there. Its version is newer than all that its
-    /// writer wrote before, as a hybrid clock gives it.
+    /// Applies a plain PUT, which replaces all values. `version` must be newer than its writer's earlier writes, which
+    /// a hybrid clock ensures.
     ///
     /// # Panics
     /// As [`Self::from_plain`].
@@ -313,9 +310,9 @@ impl Siblings {
         next
     }
 
-    /// A write by a client that has seen `context`: that goes, and the new value comes. `writer` is this
-    /// process, `time` the next reading of its hybrid clock. `None` for a context that no server of this
-    /// cluster can have given out, because it is too far in the future.
+    /// Applies a client's write: `value` replaces the values that `context` covers. `writer` is this process, `time`
+    /// the next reading of its hybrid clock. `None` for a context that no server of this cluster can have given out,
+    /// because it is too far in the future.
     ///
     /// # Panics
     /// As [`Self::from_plain`].
@@ -339,14 +336,14 @@ impl Siblings {
         let own_events = siblings.seen.dots().chain(siblings.superseded.iter().copied());
         let last = own_events.filter(|dot| dot.writer == writer).map(|dot| dot.counter).max();
         let dot = Dot { writer, counter: last.map_or(time, |last| time.max(last.saturating_add(1))) };
-        // The newest of all, also by a clock that is behind: the cap must not take what was just written.
+        // The new value must be the newest even if this clock is behind, or the cap could drop it at once.
         let newest = siblings.values.values().map(|written| written.time).max();
         let time = newest.map_or(time, |newest| time.max(newest.saturating_add(1))).max(self.gone_before);
         siblings.insert(dot, Written::of(value, time));
         Some(Updated { siblings, dot })
     }
 
-    /// Takes values away because they were replaced.
+    /// Removes the replaced values, and marks their writers as used at `now`.
     fn discard(&mut self, is_replaced: impl Fn(Dot) -> bool, now: u64) {
         let replaced: Vec<Dot> = self.values.keys().copied().filter(|dot| is_replaced(*dot)).collect();
         for dot in replaced {
@@ -361,8 +358,8 @@ impl Siblings {
         self.bound();
     }
 
-    /// All that either set has seen, with the values that neither has seen replaced. Commutative and
-    /// idempotent; associative as long as no limit is reached, and always convergent.
+    /// Merges the histories of two sets, and keeps the values that neither has superseded. Commutative and idempotent;
+    /// associative as long as no limit is reached, and always convergent.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();
@@ -390,7 +387,7 @@ impl Siblings {
         self.seen.covers(dot) || self.superseded.contains(&dot)
     }
 
-    /// Keeps the limits, in a way that depends on nothing but what the set holds.
+    /// Enforces `gone_before` and the size limits. The result depends only on the set's contents, so replicas agree.
     fn bound(&mut self) {
         let gone_before = self.gone_before;
         self.values.retain(|_, written| gone_before <= written.time);
@@ -414,7 +411,7 @@ impl Siblings {
         self.seen.prune(|writer| needed.contains(&writer));
     }
 
-    /// The context that has seen all that is here.
+    /// The context that covers all values of this set.
     #[must_use]
     pub fn context(&self) -> CausalContext {
         CausalContext { seen: self.seen.dots().collect(), own: None }

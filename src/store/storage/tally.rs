@@ -1,7 +1,7 @@
 //! Sums of the values that a partition has received, by which replicas prove that they got the same writes.
 //!
 //! [Digests](super::digest) differ while any write is in flight. A tally counts only the versions before a recent
-//! [`Checkpoint`], and never counts a value out again, so writes in flight, expiry and tombstone GC do not disturb it.
+//! [`Checkpoint`], and never subtracts a value, so writes in flight, expiry and tombstone GC do not disturb it.
 //!
 //! Invariant: if the tallies of two copies have grown by the same amount, each has stored or superseded every value that the
 //! other has received meanwhile.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// Checkpoints are 2^this nanoseconds apart, which is 1.07 s.
 const INTERVAL_LOG2: u32 = 30;
-/// How many checkpoints before its newest value a tally can still be read at.
+/// The number of recent checkpoints for which a tally keeps its sum.
 const RECENT: usize = 6;
 
 /// A point in cluster time. It covers all earlier versions.
@@ -18,12 +18,12 @@ const RECENT: usize = 6;
 pub struct Checkpoint(pub u32);
 
 impl Checkpoint {
-    /// Covers nothing.
+    /// The first checkpoint, which covers no version.
     pub const ZERO: Self = Self(0);
-    /// The last one, in the year 2116.
+    /// The last checkpoint, in the year 2116.
     pub const MAX: Self = Self(u32::MAX);
 
-    /// The last one that does not cover this version time.
+    /// The last checkpoint that does not cover this version time.
     #[inline]
     #[must_use]
     pub fn before(time: u64) -> Self {
@@ -36,13 +36,13 @@ impl Checkpoint {
         u64::from(self.0) << INTERVAL_LOG2
     }
 
-    /// A later one.
+    /// The checkpoint that is `intervals` later, saturating.
     #[must_use]
     pub fn plus(self, intervals: u32) -> Self {
         Self(self.0.saturating_add(intervals))
     }
 
-    /// An earlier one.
+    /// The checkpoint that is `intervals` earlier, saturating.
     #[must_use]
     pub fn minus(self, intervals: u32) -> Self {
         Self(self.0.saturating_sub(intervals))
@@ -97,10 +97,10 @@ impl Tally {
     }
 }
 
-/// What an engine has stored.
+/// What an engine reports about its stored values when a checkpoint is sealed.
 #[derive(Debug, Default)]
 pub struct Arrivals {
-    /// The checkpoint before its newest value.
+    /// The checkpoint before the engine's newest value.
     pub newest: Checkpoint,
     /// The partitions that have stored a value below the sealed checkpoint, each with the checkpoint before the oldest one.
     pub late: Vec<(u16, Checkpoint)>,

@@ -6,7 +6,7 @@ use crate::ids::Version;
 /// These bits are set in the writer of an expiry tombstone. Other writers are random, so one process in 2^32 has them too.
 const EXPIRY_MARK: u64 = u32::MAX as u64;
 
-/// What left a tombstone.
+/// The kind of a tombstone, which decides when it may be collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tombstone {
     /// A client's delete.

@@ -7,24 +7,24 @@ use crate::backup::{Name, ReadCopy};
 use std::fmt;
 use std::ops::Range;
 
-/// Bytes that are verified at once. No chunk is as long.
+/// The bytes that are read and verified at once. Every chunk is shorter.
 pub(super) const PIECE_BYTES: u32 = 256 << 10;
 
-/// How damage has shown.
+/// The kind of damage that was detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// A chunk is invalid, or cannot be read.
     Checksum,
-    /// The copy had more bytes.
+    /// The copy is shorter than its recorded length.
     Short,
     /// Its file is gone, or is not the one that was written.
     Missing,
 }
 
-/// Damage to log.
+/// A report of a damaged copy, for the event log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Which copy.
+    /// The segment whose copy is damaged.
     pub name: Name,
     /// The length of its valid part.
     pub valid: u32,
@@ -105,7 +105,7 @@ pub fn read_valid_until(name: Name, range: Range<u32>, read: ReadCopy<'_>) -> u3
     let (mut at, mut bytes) = (range.start as usize, Vec::new());
     loop {
         bytes.resize((range.end as usize - at).min(PIECE_BYTES as usize), 0);
-        // After an error, reads of half the length each find how much there is.
+        // After a read error, halving the read length finds the longest readable prefix.
         let (mut readable, mut step) = (0, bytes.len());
         while 0 < step {
             let is_read = read(name, at + readable, &mut bytes[readable..][..step]).is_ok();

@@ -14,7 +14,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// A full disk is tried again after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Each lane runs one task at a time.
+/// A queue of disk tasks. Each lane runs one task at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Writes and deletions.
@@ -85,7 +85,7 @@ impl Store {
         Some(Task::Write { name, serial, at: copy.written, bytes: copy.marked.clone() })
     }
 
-    /// Takes the outcome of a task. Returns the report of an fsync for the master.
+    /// Records the outcome of a task. After an fsync, returns the acknowledgement for the master, unless its log is fenced.
     pub fn on_done(&mut self, now: Instant, task: &Task, outcome: Outcome) -> Option<Ack> {
         let (&Task::Write { name, serial, .. } | &Task::Sync { name, serial, .. }) = task else {
             return None;
@@ -130,7 +130,7 @@ impl Store {
         self.copies.get(name).is_some_and(|copy| copy.serial == *serial)
     }
 
-    /// Has everything fsynced at once. Returns whether that is done.
+    /// Makes all fsyncs due immediately from now on. Returns whether everything is fsynced.
     pub fn flush(&mut self) -> bool {
         self.flush_after = Duration::ZERO;
         self.dirty.is_empty()

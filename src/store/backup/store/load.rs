@@ -1,5 +1,5 @@
-//! What a restarted [`Store`] makes of its files. A head has no trailer, so two other things show that its copy is whole: the
-//! end mark, and the *heads file*, which lists how much of each head was fsynced.
+//! Loads a [`Store`]'s files after a restart. A head has no trailer, so two other things show that its copy is whole:
+//! the end mark, and the *heads file*, which lists how much of each head was fsynced.
 //!
 //! Invariant: the heads file is a lower bound. It is written after the fsyncs, so it may be late or lost without harm.
 //!
@@ -84,7 +84,8 @@ impl Store {
         Ok(())
     }
 
-    /// Takes the heads file after all copies are loaded, and quarantines those that were longer. A damaged file is ignored.
+    /// Applies the heads file after all copies are loaded, and quarantines each copy that is shorter than listed. A
+    /// damaged heads file is ignored.
     pub fn load_heads(&mut self, file: &[u8]) {
         let lengths = postcard::take_from_bytes::<BTreeMap<Name, u32>>(file)
             .ok()

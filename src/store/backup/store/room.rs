@@ -18,13 +18,13 @@ const STEP_BYTES: u64 = 1 << 20;
 pub struct DiskSpace {
     /// The size of the reserve.
     pub reserve_bytes: u64,
-    /// What the filesystem can allocate besides.
+    /// The filesystem's free space, excluding the reserve.
     pub free_bytes: u64,
 }
 
 impl Store {
-    /// Takes a measurement between two writes, and what `disk-mib` allows for all copies. Returns the size that the reserve
-    /// should have.
+    /// Records the disk space, measured between two writes. `limit_bytes` is what `disk-mib` allows for all copies.
+    /// Returns the size that the reserve should have.
     pub fn on_measured(&mut self, space: DiskSpace, limit_bytes: u64) -> u64 {
         let written: u64 = self.copies.values().map(|it| u64::from(it.written)).sum();
         let (allowed, available) =
@@ -37,7 +37,7 @@ impl Store {
         if inject!(self, backups_keep_no_reserve) { 0 } else { wanted.min(obtainable) }
     }
 
-    /// Whether the disk takes so many further bytes. A probe needs none.
+    /// Whether the disk has space for `bytes` more. A probe has 0 bytes, so it always fits.
     pub(super) fn has_space(&self, bytes: usize) -> bool {
         self.unclaimed_bytes().is_none_or(|unclaimed| bytes as u64 <= unclaimed)
     }
@@ -47,7 +47,7 @@ impl Store {
         Some(spare.saturating_sub(self.buffered_bytes as u64))
     }
 
-    /// What masters are told; `None` until the disk is measured.
+    /// The disk space to report to masters; `None` until the disk is measured.
     #[must_use]
     pub fn room(&self) -> Option<Room> {
         Some(Room { spare_bytes: self.unclaimed_bytes()?, stored_bytes: self.usage().1 })

@@ -25,7 +25,7 @@ pub(super) struct Scrub {
     /// The pass skips copies with a later serial, because a log may grow faster than the scrub reads.
     newest_serial: u64,
     not_before: Instant,
-    /// Verified since the count was last taken.
+    /// The bytes verified since the last [`Store::take_scrubbed_bytes`].
     bytes: u64,
 }
 
@@ -34,9 +34,9 @@ pub(super) struct Scrub {
 pub struct Piece {
     name: Name,
     serial: u64,
-    /// It begins with a chunk.
+    /// The byte range to verify. It starts at a chunk boundary.
     range: Range<u32>,
-    /// It ends with the last fsynced chunk, and an end mark follows that.
+    /// Whether the range ends with the last fsynced chunk. `has_mark` says whether an end mark should follow it.
     is_last: bool,
     has_mark: bool,
     /// The verdict: the end of its valid chunks, and whether the end mark is wrong.
@@ -45,7 +45,7 @@ pub struct Piece {
 }
 
 impl Piece {
-    /// Reads and verifies it. Returns whether that has given a verdict.
+    /// Reads and verifies the piece. Returns `false` if a read failed with `ResourceBusy`, which makes the result meaningless.
     pub fn verify(&mut self, read: ReadCopy<'_>) -> bool {
         let mut is_busy = false;
         let read = &mut |name, at, bytes: &mut [u8]| {
@@ -105,7 +105,7 @@ impl Store {
         )
     }
 
-    /// Takes the verdict on a piece.
+    /// Advances the scrub past a verified piece, and quarantines the copy if the piece is damaged.
     pub fn on_verified(&mut self, piece: &Piece) {
         let Piece { name, serial, ref range, is_last, valid, lacks_mark, .. } = *piece;
         let Some(copy) = self.copies.get(&name).filter(|it| it.serial == serial) else { return };

@@ -7,16 +7,16 @@ use violet_link::Rng;
 /// An offset in a page that is past a batch's header, and within even the shortest entry.
 const ENTRY_OFFSET: usize = 64;
 
-/// What happens to a file.
+/// A kind of damage to a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     /// One bit changes.
     Flip,
     /// Two adjacent words change, which parity cannot correct.
     Garble,
-    /// It ends there.
+    /// The file is truncated at the chosen spot.
     Truncate,
-    /// It is gone.
+    /// The file is deleted.
     Delete,
 }
 
@@ -24,7 +24,7 @@ impl Harm {
     /// All kinds.
     pub const ALL: [Self; 4] = [Self::Flip, Self::Garble, Self::Truncate, Self::Delete];
 
-    /// Its word in scenarios.
+    /// The keyword for this damage in simulator scenarios.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -36,12 +36,12 @@ impl Harm {
     }
 }
 
-/// Where it happens.
+/// Where in the log the damage is applied.
 #[derive(Clone, Copy, Debug)]
 pub enum Spot<'a> {
     /// In the first batch of the oldest segment on the disk.
     First,
-    /// In the last batch of the newest one, if its slot is not a reused one.
+    /// In the last batch of the newest segment, if its slot is not a reused one.
     Last,
     /// In a written page that this seed chooses, often in a header.
     Seeded(u64),
@@ -74,7 +74,7 @@ impl Disk {
         true
     }
 
-    /// Flips a bit in this byte and in the other word of its eight.
+    /// Flips a bit in each 4-byte half of the aligned 8 bytes that contain `at`.
     pub fn garble(&mut self, slot: u32, at: usize) {
         self.damage(slot, at);
         self.damage(slot, at ^ 4);

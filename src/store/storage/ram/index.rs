@@ -13,10 +13,10 @@ const SPARSE: usize = 8;
 
 const _: () = assert!(size_of::<Bucket>() == 64);
 
-/// See the module documentation.
+/// Maps key hashes to record addresses.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// Zero or a power of two.
+    /// The number of buckets is zero or a power of two.
     buckets: Box<[Bucket]>,
     len: usize,
 }
@@ -144,7 +144,7 @@ impl Index {
         self.buckets.len() * BUCKET_ENTRIES
     }
 
-    /// Visits every bucket once, because the step is odd.
+    /// The probe sequence for a hash. It visits every bucket once, because the step is odd.
     #[inline(always)]
     fn probes(&self, hash: u32) -> impl Iterator<Item = usize> + use<> {
         let (count, step) = (self.buckets.len(), 2 * usize::from(tag(hash)) + 1);

@@ -27,14 +27,14 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Sizes and addresses are multiples of this.
 pub(super) const UNIT_BYTES: usize = 8;
 pub(super) const ADDRESS_BYTES: usize = 4;
-/// Fits any tombstone, and bounds the index memory per byte of records.
+/// The smallest head. It fits any tombstone, and bounds the index memory per byte of records.
 pub(super) const HEAD_BYTES_MIN: usize = PREFIX_BYTES_MAX.next_multiple_of(UNIT_BYTES);
 pub(super) const HEAD_BYTES_MAX: usize = HEAD_BYTES_MIN + PIECE_BYTES_MIN;
 pub(super) const PIECE_BYTES_MIN: usize = 256;
-/// Enough for the longest record; computing [`COSTS`] proves it at compile time.
+/// The most pieces per record. Computing [`COSTS`] proves at compile time that the longest record needs no more.
 const PIECES_MAX: usize = 14;
 const HEADER_BYTES: usize = 26;
-/// The upper half of [`Meta::contents`]. The lower half replaces the client version.
+/// A sibling set's extra field holds the upper half of [`Meta::contents`]. The lower half replaces the client version.
 const SIBLINGS_FIELD_BYTES: usize = 4;
 const ITEM_FIELD_BYTES: usize = 6;
 const PREFIX_BYTES_MAX: usize = HEADER_BYTES + KEY_BYTES_MAX + ITEM_FIELD_BYTES;
@@ -89,7 +89,7 @@ pub(super) struct Header {
     /// The partition's slot in its shard, which leads to the index entry when the record moves.
     slot: u16,
     value_bytes: u16,
-    /// With [`ITEM`] and [`LARGE`].
+    /// The key's length, combined with the [`ITEM`] and [`LARGE`] flags.
     key_bytes: u8,
     flags: u8,
 }
@@ -197,7 +197,7 @@ impl Header {
         self.key_bytes & ITEM != 0
     }
 
-    /// When it expires, or [`NEVER`].
+    /// The item's expiry as a Unix time in milliseconds, or [`NEVER`] if the record does not expire.
     #[inline(always)]
     pub(super) fn expiry(&self) -> u64 {
         if self.is_item() && self.stored_expiry() != 0 { self.stored_expiry() } else { NEVER }
@@ -244,7 +244,7 @@ impl Header {
         Self { slot: (self.slot % TRANSIENT) | flag, ..self }
     }
 
-    /// Rounded up for a large value.
+    /// The value's length. For a large value it is rounded up to a multiple of [`LARGE_UNIT_BYTES`].
     pub(super) fn value_bytes(&self) -> usize {
         usize::from(self.value_bytes) * if self.is_large() { LARGE_UNIT_BYTES } else { 1 }
     }

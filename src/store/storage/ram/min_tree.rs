@@ -1,4 +1,4 @@
-//! A time for each page of a shard, under a tree of minimums that finds the pages whose time has come.
+//! A min-tree over one timestamp per page of a shard. It finds the pages whose timestamp is at most a given limit.
 //!
 //! Invariant: each inner node is the minimum of its children. A page beyond the last leaf has the time [`NEVER`].
 
@@ -9,13 +9,13 @@ use std::sync::Arc;
 pub(super) const NEVER: u64 = u64::MAX;
 /// A node's children fill four cache lines, and the inner nodes add 3% to the leaves.
 const FANOUT: usize = 32;
-/// The top level of the largest shard then has 128 nodes.
+/// The height of the tree. The top level of the largest shard has 128 nodes.
 const LEVELS: usize = 4;
 
-/// See the module documentation. Its nodes are charged to the budget.
+/// A min-tree of page timestamps. Its nodes are charged to the budget.
 #[derive(Debug)]
 pub(super) struct MinTree {
-    /// From the leaves up.
+    /// The nodes of each level, leaves first.
     levels: [Vec<u64>; LEVELS],
     pool: Arc<Pool>,
 }

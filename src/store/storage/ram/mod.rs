@@ -48,7 +48,7 @@ use violet_client::Key;
 
 /// Enough that a worker rarely finds a shard locked.
 const SHARDS_PER_WORKER: usize = 4;
-/// Sweeps and statistics visit every shard.
+/// Bounds the shard count, because sweeps and statistics visit every shard.
 const SHARDS_MAX: usize = 256;
 /// Keeps the shards' slack near 4% of the memory or below.
 const CHUNKS_PER_SHARD_MIN: usize = 4;
@@ -64,12 +64,12 @@ const SWEEP_CALL_MAX: usize = 8_192;
 /// The precision with which the oldest tombstones go first. Each such step walks over all partitions.
 const AGE_STEP_NANOS: u64 = 250_000_000;
 
-/// Records in memory; see the module's text.
+/// The storage engine that keeps all records in memory.
 #[derive(Debug)]
 pub struct Ram {
     hasher: KeyHasher,
     pool: Arc<Pool>,
-    /// A power of two. A thread that holds one lock may only try another.
+    /// The shard count is a power of two. A thread that holds one shard's lock may only `try_lock` another.
     shards: Vec<LockedShard>,
 }
 
@@ -299,7 +299,7 @@ impl Engine for Ram {
             slots.into_iter().for_each(|slot| held.log_forgotten(self.partition(slot, index)));
             let old = held.wipe();
             drop(held);
-            // The lock is free again while the memory goes back.
+            // Frees the old indexes outside the lock.
             drop(old);
         }
         while self.pool.trim_one() {}

@@ -28,7 +28,7 @@ pub(super) struct Partition {
     agreed: u64,
     /// Present exactly if there are records.
     digest: Option<Box<Digest>>,
-    /// By kind. Present exactly if there are tombstones.
+    /// One GC queue per kind of tombstone. Present exactly if there are tombstones.
     tombstones: Option<Box<[TombstoneIndex; Tombstone::ALL.len()]>>,
     /// The cost of its records.
     record_bytes: usize,
@@ -55,7 +55,7 @@ impl Partition {
         }
     }
 
-    /// Index positions stay valid while this does not change.
+    /// How often the index was rehashed. Index positions stay valid while this count does not change.
     pub(super) fn rehashes(&self) -> u32 {
         self.rehashes
     }
@@ -119,7 +119,7 @@ impl Partition {
         }
     }
 
-    /// Counts a record out if it was a tombstone.
+    /// Decrements the tombstone count if `old` is a tombstone.
     pub(super) fn untrack_tombstone(&mut self, old: &Header) {
         if old.is_removed() {
             self.tombstones.as_mut().expect("there are tombstones")[old.tombstone() as usize].count_out();

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicIsize, AtomicUsize};
 /// Larger pages need more slack; smaller ones waste more at their end and lengthen the page tables.
 pub(super) const PAGE_BYTES: usize = 8_192;
 const CHUNK_PAGES: usize = CHUNK_BYTES / PAGE_BYTES;
-/// New keys leave one part in this many to overwrites and deletes.
+/// The fraction (1/n) of the pool that is reserved for overwrites and deletes.
 const RESERVE_SHARE: usize = 64;
 /// Free quota that trimming keeps, so that a steady load does not map and unmap the same chunk.
 const HYSTERESIS_BYTES: usize = CHUNK_BYTES / 2;
@@ -33,13 +33,13 @@ const HYSTERESIS_BYTES: usize = CHUNK_BYTES / 2;
 pub(super) enum Limit {
     /// Everything but the reserve.
     Normal,
-    /// The reserve, too.
+    /// All memory, including the reserve.
     Reserve,
     /// Whatever the operating system grants; the caller checks [`Pool::fits`] later.
     Replay,
 }
 
-/// See the module documentation.
+/// The byte quota and the mapped pages that all shards share.
 #[derive(Debug)]
 pub(super) struct Pool {
     source: Chunks,
@@ -48,7 +48,7 @@ pub(super) struct Pool {
     available_bytes: CachePadded<AtomicIsize>,
     /// Whole chunks, taken from the budget. Changes under the lock. Replay may map the slack without charging it.
     charged_bytes: AtomicUsize,
-    /// A leaf lock.
+    /// The mapped chunks. No other lock is taken while this one is held.
     stack: CachePadded<Mutex<Stack>>,
 }
 
@@ -59,11 +59,11 @@ struct Stack {
     open: BTreeSet<usize>,
 }
 
-/// Invariant: it stays mapped until all of its pages are free.
+/// One mapping. Invariant: it stays mapped until all of its pages are free.
 #[derive(Debug)]
 struct Chunk {
     memory: MmapRaw,
-    /// Frame numbers, which count pages across the stack.
+    /// The free pages, as frame numbers, which count pages across all chunks.
     free: Vec<u32>,
 }
 
@@ -142,7 +142,7 @@ impl Pool {
         self.needed_bytes() - self.slack_bytes <= self.limit_bytes()
     }
 
-    /// Takes quota.
+    /// Takes `bytes` of quota, mapping more chunks if needed. Returns `false` if the memory is not available.
     pub(super) fn take(&self, bytes: usize, limit: Limit) -> bool {
         let try_take = || self.try_take(bytes, if limit == Limit::Normal { self.reserve_bytes() } else { 0 });
         if try_take() {

@@ -7,7 +7,7 @@ use super::{Place, Ram, SHARDS_MAX, Shard};
 use crate::storage::PREFETCH_KEYS_MAX;
 use violet_client::Key;
 
-/// The keys of one shard, as a bit per position in the batch.
+/// A shard's number, and a bit mask of the batch positions whose keys belong to that shard.
 type Group = (usize, u64);
 
 const _: () = assert!(PREFETCH_KEYS_MAX <= u64::BITS as usize);

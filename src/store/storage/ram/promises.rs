@@ -18,7 +18,7 @@ pub(super) struct Promises {
 struct Promise {
     place: Place,
     bytes: usize,
-    /// In nanoseconds since the epoch.
+    /// When the reservation expires, in nanoseconds since the Unix epoch.
     until: u64,
 }
 

@@ -70,7 +70,7 @@ fn prefetch_entry(segment: &SegmentBytes, logged: &Logged) {
     (0..end).step_by(CACHE_LINE_BYTES).for_each(|at| prefetch(start.wrapping_add(at)));
 }
 
-/// Returns `false` if the operating system has no memory.
+/// Applies one log entry to a shard. Returns `false` if the operating system has no memory.
 #[inline]
 fn apply(
     shard: &mut Shard,

@@ -29,7 +29,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use violet_client::Key;
 
-/// Entries of tombstones looked at in one sweep of one shard.
+/// The most tombstone index entries that one sweep of one shard examines.
 pub(super) const SWEEP_MAX: usize = 256;
 /// Cache lines of a record to prefetch: enough for the longest key with a value of about 100 bytes.
 const PREFETCHED_LINES: usize = 3;
@@ -40,14 +40,14 @@ pub(super) struct Shard {
     number: usize,
     hasher: KeyHasher,
     pool: Arc<Pool>,
-    /// Every change is appended to it before the lock is free.
+    /// Every change is appended to this log before the shard's lock is released.
     log: Option<Arc<Log>>,
     slabs: Slabs,
-    /// Slots, up to the last partition that was ever used. Few enough to walk over: a sweep does.
+    /// The partitions by slot, up to the highest slot ever used. They are few enough for a sweep to visit all.
     partitions: Vec<Partition>,
     /// Bytes of slots, indexes and digests, charged to the budget.
     charged_bytes: usize,
-    /// Room that is kept for writes to come.
+    /// Memory reservations for upcoming writes.
     promises: Promises,
     /// Indexes of dropped partitions whose records are not free yet, each with the position where freeing continues.
     doomed: Vec<(Index, usize)>,
@@ -65,9 +65,9 @@ pub(super) struct Shard {
     marker: Option<Box<Marker>>,
     /// The horizon of the last background sweep if that left a backlog, else 0.
     backlog_before: u64,
-    /// It has held a set of siblings.
+    /// Whether the shard has stored a sibling set since it was created or wiped.
     has_held_siblings: bool,
-    /// Sets that were forgotten without something newer in their place, at least.
+    /// Increases whenever sibling sets may have been dropped without a newer record replacing them.
     losses: u64,
     /// Distinguishes this shard's cursors from those of its predecessors and of other processes.
     cursor_salt: u32,
@@ -180,13 +180,13 @@ impl Shard {
         }
     }
 
-    /// A record that is not cold.
+    /// Reads the record at `head`, copying its value into `bytes`. The value must be in memory.
     fn record<'a>(&self, head: u32, header: &Header, bytes: &'a mut Vec<u8>) -> Record<'a> {
         self.value(head, header, bytes).expect("the caller has excluded cold values");
         Record::of(&header.meta(), bytes)
     }
 
-    /// Drops a record unless it is newer than `version`. Returns whether it has.
+    /// Drops a record unless it is newer than `version`. Returns whether it was dropped.
     pub(super) fn undo(&mut self, place: Place, key: &Key, version: Version) -> bool {
         let Some(old) = self.find(place, key).filter(|old| old.header.version <= version) else {
             return false;
@@ -230,7 +230,7 @@ impl Shard {
             .map(|(slot, _)| slot)
     }
 
-    /// All replicas hold what was written up to this time.
+    /// Raises a partition's GC watermark: all replicas have every write up to `up_to`.
     pub(super) fn agree(&mut self, slot: usize, up_to: u64) {
         self.change(slot, |partition, _, _| partition.agree(up_to));
     }
@@ -283,7 +283,7 @@ impl Shard {
         self.slabs.evacuate(chunks, pages_max);
     }
 
-    /// Takes note in the log that nothing stands in a partition any more.
+    /// Logs that all records of a partition were dropped.
     pub(super) fn log_forgotten(&self, partition: u16) {
         if let Some(log) = &self.log {
             log.append_from(

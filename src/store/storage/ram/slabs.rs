@@ -157,7 +157,7 @@ impl Slabs {
         self.write(head, new, value);
     }
 
-    /// Includes a record in the bounds of its page.
+    /// Lowers the page's oldest version time and earliest expiry to cover this record.
     #[inline(always)]
     fn lower_bounds(&mut self, head: u32, header: &Header) {
         self.oldest.lower(head / PAGE_UNITS, header.version.time);
@@ -242,7 +242,7 @@ impl Slabs {
         Class::of_head(self.header(page * PAGE_UNITS).shape().head_bytes)
     }
 
-    /// What the bounds of the pages take from the budget.
+    /// The bytes that the two min-trees have charged to the budget.
     pub(super) fn charged_bytes(&self) -> usize {
         self.oldest.held_bytes() + self.earliest_expiry.held_bytes()
     }

@@ -29,14 +29,14 @@ use violet_client::wire::KEY_BYTES_MAX;
 
 /// Hot values keep one part in this many of the memory, however much hints and the reply cache want.
 const CACHE_SHARE_MIN: usize = 16;
-/// The time constant with which the charge for outgrown indexes decays: five seconds.
+/// The time constant, in sweeps, with which the charge for outgrown indexes decays: five seconds.
 const GROWTH_SWEEPS: usize = 50;
 /// With few records, the capacity is estimated as if this many bytes of large values were stored too.
 const PRIOR_BYTES: usize = 64 << 10;
-/// The memory and the disk space that those values would take.
+/// The memory and the disk space that [`PRIOR_BYTES`] of large values would take.
 const PRIOR_USED_BYTES: [usize; 2] = [PRIOR_BYTES / 128, PRIOR_BYTES];
 
-/// See the module documentation.
+/// The storage engine of `values=disk`, which keeps all values in the log and caches hot ones in memory.
 #[derive(Debug)]
 pub struct Tiered {
     ram: Ram,
@@ -84,13 +84,13 @@ impl Tiered {
         [0, 1].map(|at| limits[at].saturating_sub(used[at]))
     }
 
-    /// About how much of that memory a new record with this length of key plus value takes.
+    /// The approximate memory, not freeable by eviction, that a new record with this length of key plus value takes.
     #[must_use]
     pub fn memory_cost(&self, payload_bytes: usize) -> usize {
         self.ram.record_cost(payload_bytes.min(KEY_BYTES_MAX + ColdValue::BYTES))
     }
 
-    /// The values and tombstones of a partition. Unlike [`Engine::size`], it locks one shard.
+    /// The number of values and tombstones in a partition. Unlike [`Engine::size`], it locks one shard.
     #[must_use]
     pub fn records_in(&self, partition: u16) -> usize {
         self.ram.size(partition).records
@@ -110,7 +110,7 @@ impl Tiered {
         shard.cold(shard.find(place, key))
     }
 
-    /// Caches bytes from the disk, if the key's value is cold and `accepts` takes them for it.
+    /// Caches a value that was read from disk, if the key is still cold and `accepts` approves its [`ColdValue`].
     pub fn install(&self, partition: u16, key: &Key, value: &[u8], accepts: impl FnOnce(&ColdValue) -> bool) {
         let (shard, place) = self.ram.locate(partition, key);
         shard.lock().install(place, key, value, accepts);
@@ -129,14 +129,15 @@ impl Tiered {
         shard.lock().place(place, key, logged, location);
     }
 
-    /// Log compaction: appends the record of an old entry again, if that is its last one.
+    /// Log compaction: appends a record to the log again if the entry at `location` is its latest.
     pub fn relog(&self, partition: u16, key: &Key, logged: &Record<'_>, location: Location) {
         let (shard, place) = self.ram.locate(partition, key);
         shard.lock().relog(place, key, logged, location);
     }
 
-    /// Compacts a slot that cannot be read, one page of a partition at a time. Appends the slot's hot values again, and
-    /// perhaps its resident records, and lists its cold values. Returns where to continue, or `None` at the end.
+    /// Compacts a log slot that cannot be read, one page of a partition at a time. Appends the slot's hot values again,
+    /// and also its resident records if the flag is set. Adds its cold values to `cold`. Returns where to continue, or
+    /// `None` at the end.
     pub fn rescue(
         &self,
         (partition, cursor): (u16, Cursor),

@@ -1,10 +1,9 @@
-//! When the tombstones of a partition were written, so that the old ones are found.
+//! An index of a partition's tombstones by age, for garbage collection.
 //!
-//! An entry is a tombstone's time and key hash. Entries are kept in a heap with the oldest on top, because
-//! tombstones of other members come in any order. Each partition has its own heap, because its tombstones all wait for
-//! the same two times: when the oldest must stay, all of the partition must, and it stands in no other partition's way.
-//! A tombstone that is overwritten leaves its entry in the heap, to be found void when it comes up. Lest that add up
-//! where the wait is long, the heap is gone through when most of it must be void.
+//! An entry is a tombstone's time and key hash. Entries form a min-heap, because tombstones from other members arrive
+//! in any order. Each partition has its own heap, because its tombstones share an age limit and a GC watermark: if the
+//! oldest must stay, all must, and no other partition is blocked. An overwritten tombstone leaves a stale entry, which
+//! is skipped when popped. The heap is rebuilt when most entries are stale, so that they do not pile up while GC waits.
 
 use super::KeyHasher;
 use super::slabs::Slabs;
@@ -12,13 +11,13 @@ use crate::storage::Tombstone;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Void entries that are not worth the work of going through the heap.
+/// The heap is rebuilt once its stale entries outnumber the live ones by more than this.
 const VOID_MAX: usize = 32;
-/// Places of the heap per entry from which it is made smaller, and what it is then made for.
+/// When the heap's capacity exceeds this multiple of its length, it shrinks to [`SPARSE_AFTER`] times the length.
 const SPARSE: usize = 8;
 const SPARSE_AFTER: usize = 2;
 
-/// Identifies a tombstone, unless the entry is void. It holds no address, because records move.
+/// Identifies a tombstone, unless the entry is stale. It holds no address, because records move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C, packed(4))]
 pub(super) struct Entry {
@@ -47,7 +46,7 @@ pub(super) struct TombstoneIndex {
 }
 
 impl TombstoneIndex {
-    /// Takes note of a tombstone.
+    /// Indexes a new tombstone.
     pub(super) fn add(&mut self, entry: Entry) {
         if self.heap.len() == self.heap.capacity() {
             // Deletes are never refused, so doubling could take a full node far beyond its budget.
@@ -57,12 +56,12 @@ impl TombstoneIndex {
         self.tombstones += 1;
     }
 
-    /// Takes note that a tombstone is gone, with or without its entry.
+    /// Decrements the tombstone count. The tombstone's entry may remain in the heap as a stale one.
     pub(super) fn count_out(&mut self) {
         self.tombstones -= 1;
     }
 
-    /// Tombstones that there are, void entries left out.
+    /// The number of tombstones, excluding stale entries.
     pub(super) fn len(&self) -> usize {
         self.tombstones
     }
@@ -77,7 +76,7 @@ impl TombstoneIndex {
         self.heap.pop().map(|Reverse(entry)| entry)
     }
 
-    /// Drops void entries if there are many. `matches` counts the tombstones that match an entry.
+    /// Drops stale entries if there are many. `matches` counts the tombstones that match an entry.
     pub(super) fn shrink(&mut self, matches: impl Fn(Entry) -> usize) {
         if 2 * self.tombstones + VOID_MAX < self.heap.len() {
             let mut entries = std::mem::take(&mut self.heap).into_vec();
@@ -92,7 +91,7 @@ impl TombstoneIndex {
         }
     }
 
-    /// Bytes of all this.
+    /// The memory of the index, including unused heap capacity.
     pub(super) fn held_bytes(&self) -> usize {
         size_of::<Self>() + self.heap.capacity() * size_of::<Reverse<Entry>>()
     }

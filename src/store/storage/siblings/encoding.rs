@@ -1,4 +1,4 @@
-//! How sets and contexts stand in memory and on the wire.
+//! The encoding of sibling sets and causal contexts, in storage and on the wire.
 
 use super::{CausalContext, DOT_BYTES, Dot, SET_BYTES_MAX, Siblings, WRITERS_MAX, Writers, Written};
 use crate::sorted::{VecMap, VecSet};
@@ -9,8 +9,7 @@ pub(super) const CONTEXT_OF_READ: u8 = 1;
 const CONTEXT_OF_WRITE: u8 = 2;
 
 impl CausalContext {
-    /// Reads what [`Self::encode`] wrote; no bytes are the context that has seen nothing. `None` for
-    /// anything else.
+    /// Decodes the output of [`Self::encode`]. Empty input is the empty context. Returns `None` for malformed input.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
@@ -78,7 +77,7 @@ impl Siblings {
         }
     }
 
-    /// Reads what [`Self::encode`] wrote, to the last byte; `None` for anything else.
+    /// Decodes the output of [`Self::encode`]. Returns `None` for malformed input or trailing bytes.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
@@ -91,7 +90,7 @@ impl Siblings {
         let values = reader.values(&seen)?;
         let mut read = Self { seen, superseded, values, gone_before };
         let sizes = read.sizes();
-        // A set that was written keeps the limits already.
+        // A valid set is already within the limits, so the input is rejected if this removes anything.
         read.bound();
         (reader.0.is_empty() && read.sizes() == sizes).then_some(read)
     }
@@ -106,7 +105,7 @@ fn push_dot(dot: Dot, out: &mut Vec<u8>) {
     out.extend_from_slice(&dot.counter.to_le_bytes());
 }
 
-/// Walks an encoding.
+/// A cursor over the bytes that remain to be decoded.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {

@@ -21,13 +21,13 @@ type Page = [u8; PAGE_BYTES];
 pub(in super::super) struct PageTable {
     pool: Arc<Pool>,
     addresses: Vec<Option<NonNull<Page>>>,
-    /// Parallel to `addresses`, which lookups need to be dense.
+    /// The pool frame of each page. It is separate from `addresses`, which must be compact for fast lookups.
     frames: Vec<u32>,
-    /// Unused numbers that have a frame.
+    /// Unused page numbers that still have a frame.
     spare: Vec<u32>,
-    /// Unused numbers that have none.
+    /// Unused page numbers whose frame was returned to the pool.
     vacant: Vec<u32>,
-    /// The number that evacuation examined last.
+    /// The page number that evacuation examined last.
     cursor: usize,
 }
 

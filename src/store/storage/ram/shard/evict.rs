@@ -11,9 +11,9 @@ use crate::storage::ram::pool::Limit;
 use crate::storage::{ColdValue, Meta, Written};
 use violet_client::Key;
 
-/// The quota that a write without memory frees, so that the next few find some.
+/// The least quota that a write tries to free by eviction when memory is full, so that the next few writes fit too.
 const EVICTED_BYTES: usize = 16 << 10;
-/// Cells that the hand passes for each [`EVICTED_BYTES`], at most.
+/// The most cells that the CLOCK hand visits per [`EVICTED_BYTES`] to be freed.
 const STEPS_MAX: usize = 8_192;
 
 impl Shard {
@@ -40,7 +40,7 @@ impl Shard {
         Some(self.cold_value(head, &header))
     }
 
-    /// Caches bytes from the disk if `accepts` takes them for the key's cold value.
+    /// Caches a value that was read from disk, if the key is still cold and `accepts` approves its [`ColdValue`].
     pub(in super::super) fn install(
         &mut self,
         place: Place,
@@ -55,7 +55,7 @@ impl Shard {
         }
     }
 
-    /// Evicts values until this much quota is free or the hand has done its share; returns the quota freed.
+    /// Evicts values until `bytes` of quota are freed or the CLOCK hand reaches its step limit. Returns the quota freed.
     pub(in super::super) fn evict(&mut self, bytes: usize) -> usize {
         let (before, mut value) = (self.usage.live_bytes, Vec::new());
         for _ in 0..STEPS_MAX.saturating_mul(bytes.div_ceil(EVICTED_BYTES)) {

@@ -31,7 +31,7 @@ impl Shard {
         swept.min(SWEEP_MAX)
     }
 
-    /// A delete's share of the backlog.
+    /// Collects a few of the partition's tombstones. Each delete calls it while the periodic sweep has a backlog.
     #[cold]
     pub(super) fn assist_sweep(&mut self, slot: usize) {
         if self.log.as_ref().is_none_or(|log| log.admits_bookkeeping()) {
@@ -41,7 +41,8 @@ impl Shard {
         }
     }
 
-    /// Ends the reservations that have expired by this time, here or in another shard that is not locked.
+    /// Ends the memory reservations that have expired by `now`, in this shard or else in another one that is not
+    /// locked. Returns whether any quota was freed.
     #[cold]
     pub(super) fn reclaim(&mut self, now: u64, shards: &[LockedShard]) -> bool {
         self.reclaim_locally(now)
@@ -73,8 +74,9 @@ impl Shard {
         marker.on_replaced(header.slot(), self.slabs.key_bytes(head), header.version.time);
     }
 
-    /// Flags a record if its key was created after all departures. Repair, replay and overwrites have a higher limit, so a
-    /// key that is merely new to this copy gets no flag. It also reports the old record to the [`Marker`].
+    /// Flags a record as transient if its key was created after all absent members had left. Repair, replay and
+    /// overwrites have a higher limit, so a key that is merely new to this copy gets no flag. It also reports the old
+    /// record to the [`Marker`].
     #[inline(always)]
     pub(super) fn with_history(&self, new: Header, old: Option<Found>, limit: Limit) -> Header {
         if let Some(marker) = &self.marker
@@ -96,7 +98,7 @@ impl Shard {
         }
     }
 
-    /// No collectable tombstone of this kind is older.
+    /// A lower bound on the version times of the collectable tombstones of this kind.
     pub(in super::super) fn due_from(&self, kind: Tombstone) -> u64 {
         self.due_from[kind as usize]
     }

@@ -13,22 +13,22 @@ use crate::storage::{Record, Written};
 use std::collections::BTreeMap;
 use violet_client::Key;
 
-/// The state of one shard.
+/// One shard's tallies, and the partitions that have stored late values.
 #[derive(Debug, Default)]
 pub(super) struct Intake {
     sealed: Checkpoint,
     newest: Checkpoint,
-    /// By slot, up to the last one that was ever read. A node without other replicas keeps none.
+    /// The tallies by partition slot, up to the highest slot that was ever read. A node without other replicas keeps none.
     tallies: Vec<Tally>,
     late: BTreeMap<u16, Checkpoint>,
     /// The engine's shard count, which maps slots to partitions.
     shards: usize,
-    /// The caller of the current write accounts for its lateness.
+    /// Set while a record of a partition transfer is written. Its caller handles lateness, so the shard reports none.
     is_copying: bool,
 }
 
 impl Shard {
-    /// Call it before a value is logged.
+    /// Tracks the newest checkpoint, and reports the value if it is late. Call it before the value is logged.
     #[inline(always)]
     pub(super) fn note_arrival(&mut self, slot: usize, version: Version) {
         let after = Checkpoint::before(version.time);
@@ -63,7 +63,8 @@ impl Shard {
         }
     }
 
-    /// Rejects a record that is not newer. A value that was overtaken counts, because other replicas have stored it.
+    /// Rejects a record that is not newer. A superseded value is still added to the tally, because other replicas have
+    /// stored it.
     #[cold]
     #[inline(never)]
     pub(super) fn reject_older(

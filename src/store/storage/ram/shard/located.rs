@@ -151,7 +151,7 @@ impl Shard {
         self.slabs.set_value_start(head, &header, &location.to_bytes());
     }
 
-    /// Appends the record of an old entry again, if that is its last one.
+    /// Appends a record to the log again if the entry at `location` is its latest.
     pub(in super::super) fn relog(
         &mut self,
         place: Place,

@@ -20,9 +20,9 @@ use crate::storage::{ColdValue, Usage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The length of the longest cold record. Eviction cannot shrink a record that is no longer.
+/// The length of the longest cold record. Eviction cannot shrink a record of at most this length.
 pub(super) const COLD_RECORD_BYTES: usize = 72;
-/// The count of reads at which a hot value stops gaining credit.
+/// The cap on a hot value's CLOCK read count.
 pub(super) const READS_MAX: u8 = 7;
 /// New keys leave one part in this many of the memory to hot values. Overwrites leave half as much.
 const CACHE_SHARE: usize = 8;
@@ -76,7 +76,7 @@ pub(super) fn is_evictable(plain: &Header) -> bool {
     is_long && !plain.is_siblings()
 }
 
-/// What records add to the figures of a shard.
+/// The memory, log space and counts that one or more records contribute to their shard's totals.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Weight {
     /// Quota that eviction cannot free.

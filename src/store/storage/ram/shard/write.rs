@@ -159,7 +159,8 @@ impl Shard {
         self.put(place, key, old, record, limit)
     }
 
-    /// Quota is taken before the log append and returned after it, so every prefix of the log fits in memory.
+    /// Admits, logs and stores a record. Quota is taken before the log append and returned after it, so every prefix of
+    /// the log fits in memory.
     #[inline(always)]
     fn put(
         &mut self,
@@ -202,7 +203,7 @@ impl Shard {
         Written::Stored { existed: old.is_some_and(Found::is_value) }
     }
 
-    /// Like [`Self::overwrite`], it returns the record's hash in the digest.
+    /// Stores and indexes the record of a new key. Returns the record's hash in the digest.
     #[inline(never)]
     pub(super) fn insert(&mut self, place: Place, key: &Key, new: Header, value: &[u8]) -> u64 {
         let head = self.slabs.insert(&new, key, value);
