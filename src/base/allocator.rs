@@ -98,7 +98,7 @@ pub fn share_one_heap() {
     }
 }
 
-/// Switches the delay off, or on again.
+/// Sets whether freed memory is returned to the kernel immediately or after the usual delay.
 pub fn purge_at_once(at_once: bool) {
     let usual = *USUAL_DELAY;
     mi_option_set(PURGE_DELAY, if at_once { 0 } else { usual });
@@ -114,7 +114,7 @@ pub fn purge_at_once(at_once: bool) {
     }
 }
 
-/// Applies the policy on the controller's ticks.
+/// Returns freed memory to the kernel periodically, on the controller's ticks.
 #[derive(Debug, Default)]
 pub struct Purger {
     at_once: Option<bool>,

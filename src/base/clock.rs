@@ -18,13 +18,14 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Changes of the offset that are remembered. Dropping one makes [`HybridClock::time_at`] earlier, which only delays GC.
 const STEPS_MAX: usize = 64;
-/// Smaller changes, in nanoseconds, are remembered once they add up.
+/// Offset changes below this many nanoseconds are recorded only once they add up to it.
 const STEP_MIN: i64 = 50_000_000;
 
 /// Assigns versions: later than cluster time and than every version seen, and never the same twice.
 #[derive(Debug, Default)]
 pub struct HybridClock {
-    /// Every write changes it, while all requests read the other fields.
+    /// The newest version time assigned or observed. It has its own cache line, because every write changes it while
+    /// all requests read the other fields.
     last: CachePadded<AtomicU64>,
     /// Cluster time minus the local clock. This and the other offsets are nanoseconds.
     offset: AtomicI64,
@@ -65,7 +66,7 @@ pub struct ReservedVersions {
 }
 
 impl ReservedVersions {
-    /// Takes the next one, unless none is left or it would not supersede `replaced`.
+    /// Takes the next version, unless none is left or it would not supersede `replaced`.
     #[inline]
     pub fn next_after(&mut self, replaced: Option<Version>) -> Option<Version> {
         let time = self.times.next().filter(|time| replaced.is_none_or(|replaced| replaced.time < *time))?;
@@ -182,7 +183,7 @@ impl HybridClock {
         }
     }
 
-    /// Says whether the last [`HybridClock::synchronize`] had the clocks of most members.
+    /// Records whether the last [`HybridClock::synchronize`] had the clocks of most members.
     pub fn set_median_known(&self, is_known: bool) {
         self.is_median_known.store(is_known, Ordering::Relaxed);
     }
@@ -194,7 +195,8 @@ impl HybridClock {
         shifted(now, self.upper_median.load(Ordering::Relaxed))
     }
 
-    /// The time against which expiry is checked, which is no later than that; `None` while too few clocks are known.
+    /// The time against which expiry is checked, which is no later than [`Self::time_for_ttl`]; `None` while too few
+    /// clocks are known.
     #[inline]
     #[must_use]
     pub fn time_for_expiry(&self, now: Instant) -> Option<Instant> {

@@ -6,19 +6,19 @@ use crate::sync::Mutex;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 
-/// Events that a node keeps.
+/// The number of recent events that a node keeps.
 const KEPT_MAX: usize = 20;
 
-/// How much an event matters.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Something is lost, or will not come right by itself.
+    /// A loss, or a fault that will not resolve by itself.
     Error,
-    /// Something is wrong, and the cluster does without it.
+    /// A fault that the cluster tolerates.
     Warn,
-    /// Something has changed, most often for the better.
+    /// A normal state change, such as a recovery.
     Info,
-    /// For whoever looks for a fault.
+    /// Detail for troubleshooting.
     Debug,
 }
 
@@ -26,7 +26,7 @@ impl Level {
     /// All levels, the most severe first.
     pub const ALL: [Self; 4] = [Self::Error, Self::Warn, Self::Info, Self::Debug];
 
-    /// Its name in settings and lines.
+    /// The level's name in settings and log lines.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -41,18 +41,18 @@ impl Level {
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// How much it matters.
+    /// The severity.
     pub level: Level,
-    /// Which kind of event it is, for programs that look for some.
+    /// The machine-readable name of the event's kind.
     pub name: &'static str,
-    /// A sentence.
+    /// The message for operators.
     pub text: String,
 }
 
-/// The last events of a node. They go out with its statistics.
+/// A ring buffer of a node's latest events, which are included in its statistics.
 #[derive(Debug, Default)]
 pub struct Recent {
-    /// When, in milliseconds since 1970, and what. The newest is the last.
+    /// Each event with its Unix time in milliseconds, oldest first.
     events: Mutex<VecDeque<(u64, Event)>>,
 }
 

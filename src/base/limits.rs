@@ -26,7 +26,7 @@ pub struct Limits {
     pub compares_per_tick: usize,
     /// Unacknowledged hints for one member. Large values and large clusters get fewer.
     pub hints_in_flight: usize,
-    /// A transfer that would list so many keys first copies the recent changes.
+    /// A transfer that would list at least this many keys first copies the recent changes.
     pub long_listing: usize,
     /// Handoff acknowledgements that wait for an fsync. Further ones are dropped, and the peer asks again.
     pub claims_waiting: usize,

@@ -52,7 +52,7 @@ macro_rules! metrics {
     };
 }
 
-/// The part of the books a metric belongs to.
+/// A metric's role in request accounting (the loss ledger).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Requests that entered: the left side of the loss ledger.
@@ -324,20 +324,20 @@ impl Sheet {
         count.store(count.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
     }
 
-    /// Adds the time of a request; like [`Sheet::add`] for the sheet's own thread alone.
+    /// Records a request's latency. As with [`Sheet::add`], only the sheet's own thread may call this.
     #[inline]
     pub fn add_time(&self, command: u8, nanos: u64) {
         self.times.add(command, nanos, 1);
     }
 
-    /// Adds so many samples of the same duration to a timer.
+    /// Records `samples` samples of the same duration in a timer's histogram.
     #[inline]
     pub fn add_samples(&self, timer: Timer, duration: Duration, samples: u64) {
         self.times.add(timer as u8, duration.as_nanos() as u64, samples);
     }
 }
 
-/// All sheets of a node.
+/// A node's metrics: one [`Sheet`] of counters per thread.
 #[derive(Debug, Default)]
 pub struct Metrics(Mutex<Vec<Arc<Sheet>>>);
 

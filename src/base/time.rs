@@ -9,14 +9,14 @@ use std::ops::{Add, Sub};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 pub use std::time::Duration;
 
-/// A moment, in nanoseconds since the UNIX epoch on this process's steady clock.
+/// A point in time, in nanoseconds since the Unix epoch on this process's monotonic clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 
 impl Instant {
     /// The beginning of time; earlier than every real moment.
     pub const ZERO: Self = Self(0);
-    /// Later than every real moment: the deadline of what has none.
+    /// Later than every real instant. As a deadline it means "never".
     pub const FAR: Self = Self(u64::MAX);
 
     /// The moment this many nanoseconds after the epoch.
@@ -70,13 +70,13 @@ impl fmt::Debug for Instant {
     }
 }
 
-/// How long something usually takes: an exponentially smoothed mean that many threads feed. Races
-/// between them lose a sample now and then, which a mean does not mind.
+/// An exponentially weighted moving average (EWMA) of durations, updated by many threads. A race may lose a sample,
+/// which is harmless.
 #[derive(Debug, Default)]
 pub struct UsualDuration(AtomicU64);
 
 impl UsualDuration {
-    /// One more sample; it weighs a sixteenth.
+    /// Adds a sample with a weight of 1/16.
     #[inline]
     pub fn note(&self, sample: Duration) {
         let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
@@ -91,8 +91,8 @@ impl UsualDuration {
         Duration::from_nanos(self.0.load(Ordering::Relaxed))
     }
 
-    /// From when on something counts as late: `floor`, or eight times the usual while everything is
-    /// slow, so that load alone does not make everything late; at most `ceiling`.
+    /// An adaptive timeout: eight times the mean, capped at `ceiling` but never below `floor`. It grows when everything
+    /// is slow, so that load alone causes no timeouts.
     #[inline]
     #[must_use]
     pub fn late_after(&self, floor: Duration, ceiling: Duration) -> Duration {
@@ -112,10 +112,10 @@ pub struct LeastDuration {
 }
 
 impl LeastDuration {
-    /// It may rise by one part in so many of the time that passes.
+    /// The estimate rises by at most this fraction (1/n) of the elapsed time.
     const RISE: u64 = 1_000;
 
-    /// One more sample.
+    /// Adds an RTT sample.
     #[inline]
     pub fn note(&self, now: Instant, sample: Duration) {
         let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
@@ -134,7 +134,7 @@ impl LeastDuration {
         self.nanos.store(least, Ordering::Relaxed);
     }
 
-    /// The least; zero before the first sample.
+    /// The estimated minimum RTT; zero before the first sample.
     #[inline]
     #[must_use]
     pub fn get(&self) -> Duration {
@@ -148,26 +148,26 @@ impl LeastDuration {
     }
 }
 
-/// The time within which about 95 of 100 things are done, estimated one sample at a time. A sample above the estimate
-/// raises it nineteen times as far as one below lowers it, so it rests where one in twenty is above (Ma, Muthukrishnan
-/// and Sandler, Frugal Streaming, 2013; but with steps in proportion, because the right magnitude is not known). It
-/// keeps one number, draws none, and follows when things change. Only whether a sample is above counts, so one that was
-/// given up is as good as one that ended. Races lose a sample now and then.
+/// A streaming estimate of the 95th percentile of a duration. A sample above the estimate raises it 19 times as far as
+/// one below lowers it, so it settles where one sample in 20 is above (Ma, Muthukrishnan and Sandler, Frugal Streaming,
+/// 2013, but with proportional steps, because the magnitude is unknown). It stores one number, needs no randomness, and
+/// adapts to change. Only the comparison with the estimate counts, so an operation that timed out is a valid sample
+/// too. A race may lose a sample.
 #[derive(Debug, Default)]
 pub struct TailDuration(AtomicU64);
 
 impl TailDuration {
-    /// One sample below lowers the estimate by one part in so many.
+    /// A sample below the estimate lowers it by this fraction (1/n).
     const STEP: u64 = 100;
-    /// The least that it is raised by, in nanoseconds.
+    /// The smallest increase of the estimate, in nanoseconds.
     const RAISE_MIN: u64 = 1_000;
 
-    /// One more sample.
+    /// Updates the estimate with a sample.
     #[inline]
     pub fn note(&self, sample: Duration) {
         let sample = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
         let new = match self.0.load(Ordering::Relaxed) {
-            // One sample says nothing of the tail.
+            // The first sample says nothing about the tail, so the estimate starts at twice its value.
             0 => sample.saturating_mul(2),
             old if old < sample => old.saturating_add((old / Self::STEP * 19).max(Self::RAISE_MIN)),
             old => old - old / Self::STEP,

@@ -3,7 +3,7 @@
 use super::{Limits, SettingValue};
 use std::net::IpAddr;
 
-/// The list is searched linearly for each request.
+/// The most networks in a list, which is searched linearly for each request.
 const NETWORKS_MAX: usize = 256;
 
 /// IPv4 and IPv6 networks, each with its prefix length.
@@ -11,7 +11,7 @@ const NETWORKS_MAX: usize = 256;
 pub struct Networks(Vec<(IpAddr, u32)>);
 
 impl Networks {
-    /// A short hash that ignores their order; `None` if there are none.
+    /// A short hash that ignores the order of the networks; `None` if the list is empty.
     #[must_use]
     pub fn fingerprint(&self) -> Option<String> {
         let hashes = self

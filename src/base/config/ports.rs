@@ -74,7 +74,7 @@ impl Config {
         conflicts.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, conflict)| Err(conflict))
     }
 
-    /// The ports that are open beside one that authenticates.
+    /// Warnings about ports through which a client could bypass another port's authentication.
     pub fn port_warnings(&self) -> impl Iterator<Item = &'static str> {
         let (has_key, has_login) = (self.client_key_file.is_some(), self.memcached_auth_file.is_some());
         let has_admin_ca = self.admin_tls != TlsMode::Off && self.tls_client_ca_file.is_some();

@@ -12,7 +12,7 @@ pub struct Setting {
     pub unit: &'static str,
     /// Default, as text.
     pub default: &'static str,
-    /// One or two sentences.
+    /// The description in `--help`.
     pub doc: &'static str,
     pub(super) allowed: fn() -> String,
     pub(super) set: fn(&mut Config, &str) -> bool,
@@ -52,7 +52,7 @@ impl Setting {
         COMMON.iter().find(|(name, _)| *name == self.name).map(|(_, summary)| *summary)
     }
 
-    /// Sets it in `config`; `false` if the value is not allowed.
+    /// Parses `value` and stores it in `config`; `false` if the value is not allowed.
     pub fn apply(&self, config: &mut super::Config, value: &str) -> bool {
         (self.set)(config, value)
     }

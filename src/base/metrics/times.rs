@@ -1,11 +1,11 @@
 //! Latency histograms, on every thread's [`super::Sheet`]: one for each command, and one for each [`Timer`].
 //!
-//! A time counts by its highest bit. So the buckets are powers of two, and finding one takes no comparison.
+//! A sample's highest set bit selects its bucket, so bucket bounds are powers of two and no search is needed.
 
 use super::{Metric, Metrics};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What is told apart, and the count of its requests; in the order of these counts.
+/// The label and request counter of each command that has a histogram, in the order of the [`Metric`] variants.
 pub const COMMANDS: [(&str, Metric); 4] = [
     ("put", Metric::RequestsPut),
     ("get", Metric::RequestsGet),
@@ -14,7 +14,7 @@ pub const COMMANDS: [(&str, Metric); 4] = [
 ];
 
 const BITS: usize = u64::BITS as usize;
-/// The commands and the timers, rounded up to a power of two.
+/// The number of commands and timers, rounded up to a power of two.
 const HISTOGRAMS: usize = 8;
 
 /// A wait that outlasts the handler in which it began.
@@ -28,14 +28,14 @@ pub enum Timer {
     Fsync,
 }
 
-/// One thread's times, in nanoseconds.
+/// One thread's latency histograms, in nanoseconds.
 #[derive(Debug)]
 pub(super) struct Times {
     by_highest_bit: [[AtomicU64; BITS]; HISTOGRAMS],
     sums: [AtomicU64; HISTOGRAMS],
 }
 
-/// The place of a command that is counted so.
+/// The index in [`COMMANDS`] of the command that this metric counts.
 #[inline]
 pub const fn command_of(metric: Metric) -> u8 {
     (metric as u8).wrapping_sub(Metric::RequestsPut as u8)
@@ -49,7 +49,7 @@ impl Times {
         }
     }
 
-    /// Only the sheet's own thread may call this, as [`super::Sheet::add`].
+    /// Records `samples` samples of `nanos`. As with [`super::Sheet::add`], only the sheet's own thread may call this.
     #[inline]
     pub(super) fn add(&self, histogram: u8, nanos: u64, samples: u64) {
         let add = |count: &AtomicU64, amount: u64| {
@@ -91,7 +91,7 @@ impl Metrics {
         self.times(timer as usize)
     }
 
-    /// How long requests took, by their place in [`COMMANDS`].
+    /// The latency histogram of the command with this index in [`COMMANDS`], summed over all threads.
     #[must_use]
     pub fn times(&self, command: usize) -> Histogram {
         let mut all = Histogram { by_highest_bit: [0; BITS], sum: 0 };

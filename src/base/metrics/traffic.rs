@@ -62,7 +62,7 @@ pub struct Sent<T = u64> {
 pub(super) type Traffic = [Sent<AtomicU64>; FrameKind::ALL.len()];
 
 impl Sheet {
-    /// Counts a frame; like [`Sheet::add`] for the sheet's own thread alone.
+    /// Counts a sent frame. As with [`Sheet::add`], only the sheet's own thread may call this.
     #[inline]
     pub fn add_frame(&self, kind: FrameKind, length: usize) {
         let Sent { frames, bytes } = &self.traffic[kind as usize];

@@ -39,7 +39,7 @@ impl FrameNumbers {
 
 /// Identifies a key: the founding count and the high bits of a frame number.
 type KeyId = (usize, u128);
-/// The newest key is first.
+/// One set of the set-associative key cache, newest key first.
 type KeySet = VecDeque<(KeyId, Box<Cipher>)>;
 
 /// The encryption of one lane. Its locks are leaf locks.

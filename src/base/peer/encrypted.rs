@@ -7,8 +7,8 @@
 //! The associated data is the receiver's ID, which is not sent, and the first three fields. [`super::cipher`] derives the key and the
 //! nonce from `number`.
 //!
-//! Invariant: a frame names the start of the receiver that its sender knew. A restart empties the replay window, so only this tells a
-//! recorded frame from a new one.
+//! Invariant: a frame names the receiver's generation (its process start), as the sender knew it. A restart empties the
+//! replay window, so only this tells a recorded frame from a new one.
 
 use super::{
     ENCRYPTION_SINCE, ENVELOPE_BYTES, Envelope, FrameKey, LENGTH_FROM, SEALED_FROM, TAG_FROM, VERSION_AT,
@@ -50,13 +50,13 @@ pub struct Decrypted<'a> {
 }
 
 impl Decrypted<'_> {
-    /// Whether it was made for this start of its receiver.
+    /// Whether the frame was addressed to this generation of the receiver.
     #[must_use]
     pub fn is_for(&self, generation: Generation) -> bool {
         self.receiver == mark_of(generation)
     }
 
-    /// Whether its sender knew no start of its receiver.
+    /// Whether the sender did not know the receiver's generation.
     #[must_use]
     pub fn is_first_contact(&self) -> bool {
         self.is_for(0)

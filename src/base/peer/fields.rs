@@ -1,4 +1,4 @@
-//! What only frames between nodes have, beside the fields of all that members say ([`violet_client::members::fields`]).
+//! Codecs for the fields that only peer frames have. The shared ones are in [`violet_client::members::fields`].
 
 use super::message::Write;
 use crate::ids::{Form, RequestKey};
@@ -18,7 +18,7 @@ pub(super) fn push_request(out: &mut Vec<u8>, request: &RequestKey) {
     out.extend_from_slice(&request.0.to_le_bytes());
 }
 
-/// Appends 13 bytes, or nothing.
+/// Appends a session ID as 13 bytes, or nothing for `None`.
 #[inline]
 pub(super) fn push_session(out: &mut Vec<u8>, id: Option<SessionId>) {
     if let Some(SessionId { session, sequence, lag }) = id {

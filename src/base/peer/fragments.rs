@@ -152,7 +152,7 @@ struct Whole {
 pub struct Reassembly {
     /// In order of first arrival.
     wholes: VecDeque<Whole>,
-    /// By id and sender, the index of each plus the number `evicted`.
+    /// Maps a body's ID and sender to its position in `wholes` plus `evicted`.
     index: BTreeMap<(u64, Sender), u64>,
     evicted: u64,
     bytes: usize,

@@ -131,9 +131,9 @@ pub const RETAINED_TOMBSTONES_SINCE: u8 = 10;
 /// The frame versions that a process supports. Version 0 denotes a [`greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameVersions {
-    /// The oldest one.
+    /// The oldest supported version.
     pub oldest: u8,
-    /// The newest one.
+    /// The newest supported version.
     pub newest: u8,
 }
 
@@ -204,7 +204,7 @@ fn length_of(frame: &[u8]) -> Option<usize> {
     Some(usize::from(u16::from_le_bytes(*bytes)))
 }
 
-/// Whether a frame has its stated length, and at least this one.
+/// Whether a frame's length matches its length field and is at least `bytes_min`.
 #[inline]
 fn is_whole(frame: &[u8], bytes_min: usize) -> bool {
     bytes_min <= frame.len() && length_of(frame) == Some(u16::try_from(frame.len()).unwrap_or(0).into())
@@ -390,13 +390,13 @@ impl Envelope {
 }
 
 impl FrameKey {
-    /// For the peer lane.
+    /// Derives the keys of the peer lane.
     #[must_use]
     pub fn peer(cluster_config: &ClusterConfig) -> Self {
         Self::derive(PEER_MAGIC, "violet peer frames", cluster_config)
     }
 
-    /// For the gossip lane.
+    /// Derives the keys of the gossip lane.
     #[must_use]
     pub fn gossip(cluster_config: &ClusterConfig) -> Self {
         Self::derive(GOSSIP_MAGIC, "violet gossip frames", cluster_config)

@@ -46,9 +46,9 @@ pub enum Notice {
     SuspectAfterMs(u64),
     /// Since version 5: the sender's eviction floor. It also says that record format 2 is activated.
     Floor(u64),
-    /// A round of the flush with this token: raise the floor to this.
+    /// One round of a `flush_all`: its token, and the eviction floor that the receiver must reach.
     Flush(u64, u64),
-    /// The answer, with that token and floor, and the sender's newest version.
+    /// The answer to [`Notice::Flush`]: its token and floor, and the sender's newest version time.
     Flushed(u64, u64, u64),
     /// The sender had removed the receiver, which may have missed writes. It is resent until acknowledged.
     Removed,
@@ -76,7 +76,7 @@ pub enum Notice {
     FlushSchedule(u64, FlushSchedule),
     /// Since version 8: the sender wants to coordinate these partitions. It has a serial number, and is resent until answered.
     TakeOver(u64, PartitionSet),
-    /// The answer: the sender has stopped coordinating them, and its writes are complete.
+    /// The answer to [`Notice::TakeOver`]: the sender has stopped coordinating these partitions, and its writes are complete.
     HandedOver(u64, PartitionSet),
     /// Asks which writes have reached all their holders. It has a serial number, and is resent until answered.
     CheckDelivery(u64),
@@ -178,7 +178,7 @@ pub struct ReturnQuery {
 /// What a member knows of the deletes during an outage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReturnHistory {
-    /// [`ReturnQuery::began`].
+    /// Echoes [`ReturnQuery::began`], to identify the outage.
     pub began: u64,
     /// The newest tombstone that the sender has collected.
     pub purged_until: u64,

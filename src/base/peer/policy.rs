@@ -7,7 +7,7 @@ use crate::config::PeerEncryption;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The `peer-encryption` setting, and what this process has learned about the cluster's. All clones share that.
+/// The `peer-encryption` setting, and whether another member is known to require encryption. All clones share that flag.
 #[derive(Clone, Debug)]
 pub struct EncryptionPolicy {
     mode: PeerEncryption,

@@ -53,7 +53,7 @@ impl Impairment {
 /// A member's own measurements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgressReport {
-    /// Its verdict on itself.
+    /// The impairment that the member has detected in itself, if any.
     pub impairment: Option<Impairment>,
     /// The latency of its disk; `None` without a recent measurement.
     pub disk_ms: Option<u32>,
@@ -64,8 +64,8 @@ pub struct ProgressReport {
 /// What the sender of a query wants the receiver to measure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probes {
-    /// An fsync.
+    /// Whether to measure an fsync.
     pub disk: bool,
-    /// A TCP request to the sender.
+    /// Whether to try a TCP request to the sender.
     pub link: bool,
 }

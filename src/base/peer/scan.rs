@@ -18,11 +18,11 @@ pub enum Request {
 /// Which names to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRequest {
-    /// What they start with.
+    /// The prefix that the key names must have.
     pub prefix: Vec<u8>,
     /// The partitions in ascending order, each with its stamp from the survey.
     pub copies: Vec<(u16, Stamp)>,
-    /// The engine's cursor in the first of them.
+    /// The engine's cursor in the first partition of `copies`.
     pub position: u64,
 }
 
@@ -40,7 +40,7 @@ pub enum Response {
 /// What one member holds of a range of partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
-    /// In ascending order.
+    /// The member's copies, by ascending partition.
     pub copies: Vec<CopyReport>,
     /// The members for which it has hints.
     pub hinted: Vec<u64>,
@@ -51,7 +51,7 @@ pub struct Survey {
 pub struct CopyReport {
     /// The partition.
     pub partition: u16,
-    /// Which keys it has.
+    /// How complete the copy is.
     pub coverage: Coverage,
     /// See [`Stamp`].
     pub stamp: Stamp,
@@ -68,7 +68,7 @@ pub enum Coverage {
     Partial,
     /// It may lack keys that no replica has stored.
     Lacking,
-    /// It is syncing, or its member is no replica. It may have deleted keys.
+    /// It is syncing, or its member is no replica. It may still contain keys that were deleted.
     Stale,
     /// Its member saw all replicas of the partition fail.
     Orphaned,
@@ -87,7 +87,7 @@ impl Coverage {
 pub struct Part {
     /// The partition.
     pub partition: u16,
-    /// In no particular order.
+    /// The key names, in no particular order.
     pub names: Vec<Vec<u8>>,
     /// The engine's cursor, unless the copy was listed to its end.
     pub next: Option<u64>,

@@ -32,13 +32,13 @@ impl Class {
 /// A slice of an encoded message, or all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part<'a> {
-    /// Each class has at most one incomplete message.
+    /// The message's queue. Each class has at most one incomplete message.
     pub class: Class,
-    /// Counts the messages of the stream.
+    /// The message's sequence number within the stream.
     pub message: u32,
     /// The length of the message.
     pub total_bytes: u32,
-    /// Where this part begins in it.
+    /// The offset of this part in the message.
     pub offset: u32,
     /// The time since the sender queued the message.
     pub queued_ms: u32,

@@ -1,9 +1,8 @@
-//! Reads that a replica has answered to the client itself, told to their front end.
+//! Piggybacked acknowledgements, which tell a front end that a replica has answered a read directly to the client.
 //!
-//! The front end needs to know, but not at once: nothing waits for it. So the word travels at the head of
-//! whatever frame goes to that member next, and only if none does for a while in a frame of its own. On a
-//! busy cluster that spares one datagram of four for most reads. The end of a chained write is told in the same way, with no
-//! version.
+//! They are not urgent, so they travel at the start of the next frame to that member, and get their own frame only if
+//! none is sent for a while. On a busy cluster that saves one datagram in four for most reads. The completion of a
+//! chained write is reported in the same way, without a version.
 
 use super::super::fields::{Reader, push_u64, push_version};
 use crate::ids::{Token, Version};
@@ -11,17 +10,17 @@ use crate::time::Duration;
 
 /// The most [`Answered`] entries in one frame.
 pub const ANSWERED_MAX: usize = 16;
-/// Token, version, microseconds.
+/// The encoded length of an entry: token, version and delay in microseconds.
 const ANSWERED_BYTES: usize = 8 + 16 + 4;
 
 /// A read that was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answered {
-    /// The front end's name for it.
+    /// The ID of the operation at the node that started it.
     pub token: Token,
     /// Which version the client got.
     pub version: Version,
-    /// For how long the word was held back; on the wire to the microsecond, at most 71 minutes.
+    /// How long the sender delayed this acknowledgement. It is encoded in microseconds, and saturates at 71 minutes.
     pub held: Duration,
 }
 
@@ -45,7 +44,7 @@ pub fn push_answered(out: &mut Vec<u8>, answered: impl ExactSizeIterator<Item = 
     }
 }
 
-/// Takes the list off the head of a body; `None` when that is no list.
+/// Splits a frame body into its piggybacked acknowledgements and the rest; `None` if the list is malformed.
 #[must_use]
 #[inline]
 pub fn split_answered(body: &[u8]) -> Option<(impl Iterator<Item = Answered> + Clone, &[u8])> {

@@ -53,9 +53,9 @@ pub struct ReadResult<'a> {
 /// What a replica reports for one key of a read group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding<'a> {
-    /// It may serve the key, and has no value.
+    /// The replica may serve the key, and has no value for it.
     Miss,
-    /// Since version 8: the same, and its copy is complete.
+    /// Since version 8: the replica has no value, and its copy of the partition is complete.
     Absent,
     /// The value that was asked for.
     Value {

@@ -1,4 +1,4 @@
-//! How a message is read. A body that is not one message to the last byte is none.
+//! Message decoding. A body must be exactly one message, without trailing bytes.
 
 use super::super::fields::{ReadWrite, Reader};
 use super::super::fragments::Fragment;
@@ -13,7 +13,7 @@ use violet_client::wire::item::CONFLICT;
 use violet_client::wire::{Format, MessageId};
 
 impl<'a> Message<'a> {
-    /// Reads a message; `None` when the body is not one.
+    /// Decodes a message; `None` if the body is malformed.
     #[must_use]
     pub fn decode(body: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(body);

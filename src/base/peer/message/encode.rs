@@ -1,5 +1,4 @@
-//! How a message is written: a byte for what it is, then its parts in the order in which
-//! [`decode`](super::decode) reads them.
+//! Message encoding: a kind byte, then the fields in the order in which [`decode`](super::decode) reads them.
 
 use super::super::fields::{
     push_address, push_content, push_key, push_request, push_session, push_u64, push_value, push_version,

@@ -1,4 +1,4 @@
-//! Lists in messages: read from the frame's bytes where they are needed, without a copy before that.
+//! Zero-copy lists in messages, which are decoded lazily from the frame's bytes.
 
 use super::super::fields::{Reader, push_members, push_u64};
 use crate::ids::MemberId;
@@ -8,7 +8,7 @@ use crate::sorted::CompactSort;
 /// hundreds of megabytes. A node sends at most 41: the current layout, 16 previous, 16 retired and 8 settled ones.
 const LISTS_MAX: usize = 64;
 
-/// Partitions, and for each a number that stands for all that a member holds in it.
+/// An encoded list of partitions, each with the root hash of a member's digest for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Roots<'a>(pub(super) &'a [u8]);
 
@@ -22,13 +22,13 @@ impl<'a> Roots<'a> {
         push_u64(out, root);
     }
 
-    /// The entries in these bytes; a rest that is none is left out.
+    /// Wraps encoded entries, ignoring an incomplete one at the end.
     #[must_use]
     pub fn over(bytes: &'a [u8]) -> Self {
         Self(&bytes[..bytes.len() - bytes.len() % Self::ENTRY_BYTES])
     }
 
-    /// The entries.
+    /// Each partition with its digest root.
     pub fn iter(self) -> impl Iterator<Item = (u16, u64)> + 'a {
         self.0.chunks_exact(Self::ENTRY_BYTES).filter_map(|entry| {
             let mut reader = Reader(entry);
@@ -37,8 +37,8 @@ impl<'a> Roots<'a> {
     }
 }
 
-/// Lists of placed members: the layout in force, and those that it replaces. The first is written in
-/// full, the others as what they have and lack beside it, so that a hundred members fit one packet.
+/// The member lists of the current layout and of earlier ones. The first is encoded in full, and the others as
+/// additions and removals relative to it, so that a hundred members fit one packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberLists<'a>(pub(super) &'a [u8]);
 
@@ -58,7 +58,7 @@ impl<'a> MemberLists<'a> {
         Self(bytes)
     }
 
-    /// The lists, the layout in force first; a rest that is none is left out.
+    /// Decodes the lists, the current layout first. Malformed trailing bytes are ignored.
     #[must_use]
     pub fn to_vecs(self) -> Vec<Vec<MemberId>> {
         let mut reader = Reader(self.0);

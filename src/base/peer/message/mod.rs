@@ -1,8 +1,7 @@
-//! What members say to each other.
+//! The messages of the peer protocol.
 //!
-//! [`Message`] is the list of everything that a frame can say; [`lists`] are those of its parts that
-//! stay in the frame's bytes until they are read. How it is written is in `encode` and `decode`, which
-//! mirror each other: a new message needs a number that neither has.
+//! [`Message`] has a variant for each of them, and [`lists`] has the fields that are decoded lazily. The `encode` and
+//! `decode` modules mirror each other: a new message needs a kind byte that neither uses.
 
 pub mod answered;
 pub mod batched;
@@ -23,18 +22,18 @@ use std::net::SocketAddr;
 use violet_client::wire::session::SessionId;
 use violet_client::wire::{Format, Key, MessageId, Status, Value};
 
-/// A client as members tell each other about it.
+/// How to reach the client of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientAddress {
-    /// Where it sent from.
+    /// The source address of the request.
     pub address: SocketAddr,
-    /// It cannot take replies from other addresses than the one it asked.
+    /// Whether the client accepts replies only from the address to which it sent the request.
     pub needs_proxy: bool,
-    /// Which address of its front end it asked.
+    /// The front end's local address to which the client sent the request.
     pub asked: OwnAddress,
 }
 
-/// What a read is to do with a hit.
+/// What a replica does when a read finds the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadRole {
     /// Send the value to the client, and tell the front end.
@@ -45,16 +44,16 @@ pub enum ReadRole {
     Return,
     /// Tell the front end the version only.
     Confirm,
-    /// Send the front end the record as it is, whatever it is.
+    /// Send the stored record to the front end, whatever its form, even a tombstone.
     Record,
 }
 
-/// A write as members pass it on.
+/// A write as it is replicated between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write<'a> {
     /// The key.
     pub key: Key,
-    /// Which version.
+    /// The write's version.
     pub version: Version,
     /// The value, or `None` for a removal.
     pub value: Option<Value<'a>>,
@@ -67,7 +66,7 @@ pub struct Write<'a> {
 /// What a replica says about a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// It is kept, or something newer is.
+    /// The replica has stored the write, or has a newer one.
     Applied,
     /// There is no memory for it.
     NoSpace,
@@ -75,21 +74,21 @@ pub enum WriteOutcome {
     BelowWipe(u64),
 }
 
-/// What the coordinator has to know of a write that its front end has sent to the other holders, too, to answer as soon
-/// as all of them have it.
+/// Tells the coordinator that the front end has also sent a write to the other replicas, as witnesses, and will answer
+/// the client as soon as all of them have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FastPath {
     /// The front end's operation.
     pub token: Token,
-    /// The version that the write has everywhere if it is ordered there.
+    /// The version that the front end proposes. All replicas store it if the coordinator accepts it.
     pub version: Version,
-    /// The sum of the names of all holders that the front end knows.
+    /// A checksum of the key's holders as the front end sees them: the sum of their member IDs.
     pub holders: u64,
     /// Since version 8: the expiry that the witnesses' item has, or 0.
     pub expires_at: u64,
 }
 
-/// Room for the value that a mutation would leave under a key.
+/// A request to reserve memory for the value that a mutation would store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     /// Which key.
@@ -101,22 +100,22 @@ pub struct Room {
 /// What a holder knows of a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompletionRecord {
-    /// Nothing.
+    /// The holder has no record of the request.
     Nothing,
-    /// Nothing, and it has no room for it.
+    /// The holder has no record of the request, and no space for its value.
     NoRoom,
-    /// It is working on it.
+    /// The holder is executing the request.
     Running,
-    /// Its write was replicated here.
+    /// The holder has received the request's write by replication.
     Replicated,
-    /// It is done, with this status (its protobuf code).
+    /// The request has completed with this status (its protobuf code).
     Done(u32),
 }
 
-/// What members say to each other.
+/// A message from one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// Since version 9: a body that its sender repeats until it gets [`Message::Received`]. It is handled at most once.
+    /// Since version 9: a body that its sender resends until it gets [`Message::Received`]. It is handled at most once.
     Tracked {
         /// Identifies the body across resends. It rises with each body that a process tracks.
         number: u64,
@@ -136,29 +135,30 @@ pub enum Message<'a> {
     Forward {
         /// The client that asked.
         client: ClientAddress,
-        /// The member that it asked.
+        /// The member that received the request from the client.
         front_end: MemberId,
         /// How long it waited so far, in milliseconds.
         waited_ms: u32,
         /// How many members passed it on.
         hops: u8,
-        /// The front end wants to answer it before the coordinator has finished.
+        /// Set if the front end may answer the client before the coordinator has finished.
         fast_path: Option<FastPath>,
         /// The client's datagram.
         datagram: &'a [u8],
     },
-    /// A reply for a client that takes replies only from its front end, or to what the front end may have answered.
+    /// A reply for the front end to relay: either the client accepts replies only from there, or the front end may
+    /// already have answered on the fast path.
     Reply {
         /// The client that asked.
         client: SocketAddr,
-        /// Which address of the front end it asked.
+        /// The front end's local address to which the client sent the request.
         asked: OwnAddress,
         /// The front end's operation ([`FastPath`]); 0 = none.
         token: Token,
         /// The reply's datagram.
         datagram: &'a [u8],
     },
-    /// Know of this write, which its coordinator is about to send.
+    /// Asks a replica to witness a write that its coordinator is about to replicate.
     Witness {
         /// The front end's operation.
         token: Token,
@@ -174,19 +174,19 @@ pub enum Message<'a> {
         /// The front end's operation.
         token: Token,
     },
-    /// Keep this write.
+    /// Asks a replica to store a write.
     Write {
         /// The coordinator's operation.
         token: Token,
-        /// What to keep.
+        /// The write to store.
         write: Write<'a>,
         /// The request's client session. Since frame version 3.
         session: Option<SessionId>,
-        /// Keep it as a hint for this absent member too.
+        /// The unavailable replica for which the receiver must also store a hint.
         hint_for: Option<MemberId>,
-        /// It replaces a value at the coordinator, or removes one: memory set aside may be used.
+        /// The write overwrites a value at the coordinator or is a delete, so it may use the memory reserve.
         replaces: bool,
-        /// Only if the key has a value here (a removal of a key that the coordinator does not hold).
+        /// Apply the write only if the receiver has a value. Set for a delete of a key that the coordinator lacks.
         only_if_present: bool,
     },
     /// Since version 8: [`Message::Write`] without the value, which the receiver should have as a witness.
@@ -202,13 +202,14 @@ pub enum Message<'a> {
         /// The request's client session.
         session: Option<SessionId>,
     },
-    /// Keep this write and pass it on; the last holder answers the client, and tells the coordinator ([`Answered`]).
+    /// Chain replication: store this write and forward it; the last holder answers the client, and tells the
+    /// coordinator ([`Answered`]).
     Chained {
         /// The coordinator's operation.
         token: Token,
         /// Its coordinator.
         coordinator: MemberId,
-        /// The holder behind the receiver.
+        /// The next holder in the chain; `None` if the receiver is the last.
         next: Option<MemberId>,
         /// As in [`Message::Write`].
         replaces: bool,
@@ -218,14 +219,14 @@ pub enum Message<'a> {
         format: Format,
         /// The id of the answer.
         id: MessageId,
-        /// What to keep.
+        /// The write to store.
         write: Write<'a>,
     },
     /// Answer to [`Message::Write`].
     Stored {
         /// The coordinator's operation.
         token: Token,
-        /// What became of it.
+        /// Whether the replica has applied the write.
         outcome: WriteOutcome,
         /// The key had a value here before.
         existed: bool,
@@ -285,7 +286,7 @@ pub enum Message<'a> {
         token: Token,
         /// The key.
         key: Key,
-        /// Everything up to this version goes.
+        /// The key's record is dropped unless it is newer than this version.
         version: Version,
         /// The client's request, which counts as never done.
         request: RequestKey,
@@ -305,7 +306,7 @@ pub enum Message<'a> {
         role: ReadRole,
         /// The client that asked.
         client: SocketAddr,
-        /// The layout of the reply.
+        /// The wire format of the reply.
         format: Format,
         /// The id to reply to.
         id: MessageId,
@@ -313,7 +314,7 @@ pub enum Message<'a> {
         key: Key,
         /// An older value is not sent. Its holder reports the version, or a miss if it runs early 0.1.0.
         at_least: Version,
-        /// The front end takes the receiver for a replica of the key: that it has none says something.
+        /// The front end considers the receiver a replica of the key, so a miss there is significant.
         as_owner: bool,
     },
     /// The key has a value here. (That the client has been answered is told by [`Answered`].)
@@ -327,7 +328,7 @@ pub enum Message<'a> {
     ReadMiss {
         /// The front end's operation.
         token: Token,
-        /// What its miss means.
+        /// Whether the miss proves that the key does not exist.
         certainty: Certainty,
         /// The version of the removal, if this node remembers one.
         removed: Version,
@@ -347,53 +348,54 @@ pub enum Message<'a> {
     ReadRecord {
         /// The front end's operation.
         token: Token,
-        /// This node is catching up: it cannot know.
+        /// The sender is catching up, so its answer is not authoritative.
         unknown: bool,
-        /// The record's version; the least one when there is none.
+        /// The record's version, or zero if there is no record.
         version: Version,
-        /// The value; `None` for a removal, or nothing at all.
+        /// The value; `None` for a tombstone or an absent key.
         value: Option<Value<'a>>,
         /// How the value's bytes are to be read.
         form: Form,
     },
-    /// Deliver a write that was kept for the receiver.
+    /// Hinted handoff: delivers a write that the receiver has missed.
     Hint {
-        /// What was kept.
+        /// The missed write.
         write: Write<'a>,
     },
-    /// Answer to [`Message::Hint`]: it, or something newer, is kept.
+    /// Answer to [`Message::Hint`]: the sender has stored that write or a newer one.
     HintStored {
         /// Which key.
         key: Key,
-        /// Which version.
+        /// The version of the hint.
         version: Version,
     },
-    /// The sender was away; how many hints are left for it?
+    /// A member that is catching up asks how many hints the receiver still has for it.
     CatchUp {
-        /// Which of its catch-ups.
+        /// The sender's catch-up round, which the answer echoes.
         round: u64,
     },
     /// Answer to [`Message::CatchUp`].
     HintsLeft {
         /// Since version 3: a time that the cluster has reached, and the newest tombstone collected in the cluster.
         times: Option<(u64, u64)>,
-        /// Which catch-up.
+        /// The round of the [`Message::CatchUp`] that this answers.
         round: u64,
         /// How many hints the sender still keeps for the receiver.
         hints: u64,
-        /// The sender remembers requests; the receiver may have missed some.
+        /// The sender has completion records of requests, some of which the receiver may have missed.
         remembers: bool,
-        /// When the receiver's last process was there, as far as the sender knows, in nanoseconds.
+        /// When the receiver's previous process was last seen, as far as the sender knows, in nanoseconds.
         seen_at: u64,
-        /// A bit for each partition in which the sender has forgotten removals since then, and has all else: what the
-        /// receiver's last process held there is not to be taken up.
+        /// A bitmap of the partitions in which the sender has collected tombstones since `seen_at`, and has all other
+        /// records. The receiver must discard what its previous process stored in them.
         outlived: &'a [u8],
-        /// How many of the layouts the one in force is replacing; those behind these were settled lately.
+        /// How many of the `layouts` after the first are still being replaced by it. The rest were settled recently.
         replaced: u8,
-        /// The layouts that the sender knows: the one in force first.
+        /// The layouts that the sender knows, the current one first.
         layouts: MemberLists<'a>,
     },
-    /// What became of this request? From a coordinator that was away and may have missed it, or that needs room.
+    /// Asks for a request's completion record. A coordinator sends it if it may have missed the request, or needs the
+    /// replicas to reserve memory.
     AskCompletion {
         /// The coordinator's operation.
         token: Token,
@@ -401,7 +403,7 @@ pub enum Message<'a> {
         request: RequestKey,
         /// The request's client session. Since frame version 3.
         session: Option<SessionId>,
-        /// If it is new: room that a replica keeps for it.
+        /// The memory that the replica should reserve if the request is new.
         room: Option<Room>,
     },
     /// Answer to [`Message::AskCompletion`].
@@ -426,14 +428,14 @@ pub enum Message<'a> {
     },
     /// Answer to [`Message::AskRecord`].
     Record {
-        /// From the question.
+        /// The token of the [`Message::AskRecord`].
         token: Token,
         /// How much of the partition the sender has.
         coverage: Coverage,
         /// The record, with version zero if there is no newer one.
         write: Write<'a>,
     },
-    /// A request ended like this without leaving a write at the receiver: remember it.
+    /// Asks the receiver to record the outcome of a request that replicated no write to it.
     Finished {
         /// Which request.
         request: RequestKey,
@@ -442,15 +444,15 @@ pub enum Message<'a> {
         /// "No such key", success, since version 5 a conflict, or since version 8 "out of space".
         status: Status,
     },
-    /// This is what the sender holds of these partitions; what does the receiver?
+    /// Anti-entropy: carries the sender's digest roots of some partitions, and asks for the receiver's.
     Compare {
         /// When it was asked, on the sender's clock; repeated in the answer.
         asked_at: u64,
-        /// The sender takes nothing from before this time: its last wipe-out.
+        /// The time of the sender's last WIPEOUT. It rejects older versions.
         wiped_at: u64,
         /// The sender keeps tombstones from this time on.
         tombstones_from: u64,
-        /// What the sender holds.
+        /// The sender's digest root for each partition.
         roots: Roots<'a>,
     },
     /// Answer to [`Message::Compare`].
@@ -459,15 +461,15 @@ pub enum Message<'a> {
         floor: u64,
         /// Since version 3: the latest origin of the sender's copies ([`crate::replica::completeness`]).
         origin: Option<u64>,
-        /// From the question.
+        /// Echoed from the [`Message::Compare`].
         asked_at: u64,
-        /// The sender takes nothing from before this time.
+        /// The time of the sender's last WIPEOUT. It rejects older versions.
         wiped_at: u64,
         /// The sender keeps tombstones from this time on.
         tombstones_from: u64,
         /// The sender serves these partitions: it has been a replica all the time, or was filled by one that was.
         serves: bool,
-        /// What the sender of the answer holds of the same partitions.
+        /// The sender's digest roots for the requested partitions.
         roots: Roots<'a>,
     },
     /// The sender holds everything that the receiver held when its roots were these.
@@ -482,7 +484,7 @@ pub enum Message<'a> {
         /// The member that lacks it.
         to: MemberId,
     },
-    /// Repeat this stamp at once. The sender measures how late the receiver's answers are.
+    /// A latency probe, which the receiver answers at once with [`Message::Echo`].
     Probe {
         /// When it was sent, on the sender's clock.
         stamp: u64,
@@ -491,14 +493,14 @@ pub enum Message<'a> {
     },
     /// Answer to [`Message::Probe`].
     Echo {
-        /// From the question.
+        /// Echoed from the [`Message::Probe`].
         stamp: u64,
         /// Since version 3: how long the probe waited in the receive queue, in microseconds.
         queued_us: Option<u32>,
         /// Since version 8: how many of the receiver's frames have reached the sender by UDP, modulo 2^32.
         received: Option<u32>,
     },
-    /// A part of the body of a frame that was too long for its way.
+    /// One fragment of a frame body that was split to fit the path MTU.
     Fragment(Fragment<'a>),
     /// Since version 8: a part of a message on a stream.
     Part(Part<'a>),
@@ -506,9 +508,9 @@ pub enum Message<'a> {
     Notice(&'a [u8]),
     /// Only with `consistency=strict`, which has its own frame key: an encoded message of that mode.
     Strict(&'a [u8]),
-    /// Are you there?
+    /// A liveness check, answered by [`Message::Pong`].
     Ping,
-    /// Yes. Also what carries [`Answered`] reads when there is nothing else to say.
+    /// The answer to [`Message::Ping`]. It also carries [`Answered`] entries when no other message is due.
     Pong,
     /// Carries only the sender's status, and gets no reply. Since version 8.
     Status,
@@ -615,7 +617,7 @@ impl Message<'_> {
 pub enum Certainty {
     /// This holder has no value.
     Local = 0,
-    /// Nothing, because it may not serve the key.
+    /// The miss proves nothing, because this holder may not serve the key.
     Unknown = 1,
     /// Since version 8: its copy is complete, so the key does not exist.
     Proven = 2,
