@@ -47,7 +47,7 @@ pub const LARGE_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
 
 /// What [`Conversation::body_buffer`] reserves at first.
 const FIRST_RESERVATION_BYTES: usize = 128 * 1024;
-/// Replaces the code of the sending [`Side`] under the tag of a sealed request.
+/// Hashed into the tag of a sealed request in place of the sending [`Side`]'s direction code.
 const SEALED_REQUEST_CODE: u8 = 2;
 const LENGTH_BYTES: usize = 4;
 const KEY_NAME_BYTES: usize = 4;
@@ -58,7 +58,7 @@ const _: () = assert!(LARGE_FRAME_BYTES_MAX <= u32::MAX as usize);
 #[derive(Clone)]
 pub struct BulkKey {
     newest: u8,
-    /// The first is this side's own. An asker may have any.
+    /// The keys that an initiator may use. The first is this endpoint's own.
     keys: Vec<[u8; 32]>,
     /// Accepted only by TLS.
     backup_keys: Vec<[u8; 32]>,
@@ -94,13 +94,13 @@ impl BulkKey {
         &self.keys[0]
     }
 
-    /// The key that the asker has.
+    /// The accepted key whose fingerprint is in the initiator's hello.
     fn of(&self, asker: &Hello) -> Option<&[u8; 32]> {
         self.keys.iter().find(|key| name_of(key) == asker.key)
     }
 }
 
-/// Says which key it is, and nothing about it.
+/// A key's fingerprint, which identifies the key without revealing it.
 fn name_of(key: &[u8; 32]) -> [u8; KEY_NAME_BYTES] {
     *blake3::derive_key("violet bulk key name", key).first_chunk().expect("it has 32 bytes")
 }
@@ -183,7 +183,7 @@ impl Side {
         }
     }
 
-    /// The first byte under a tag.
+    /// The direction code, which is the first byte hashed into a frame's tag.
     fn code(self) -> u8 {
         match self {
             Self::Asker => 0,
@@ -237,12 +237,12 @@ pub struct Conversation {
     is_over_tls: bool,
     peer: Option<Hello>,
     session: Session,
-    /// The answerer hears nothing but a proof before this is set. (The asker needs none: whatever the
-    /// answerer says first is a response, and proves it.)
+    /// Whether the authentication frame has arrived. Until then the responder accepts no other frame. Always set for the
+    /// initiator, because the first response authenticates the responder.
     is_proven: bool,
     sealed: u64,
     opened: u64,
-    /// A hello or a frame's head, as far as it has come.
+    /// The partly received hello or frame header.
     head: [u8; HELLO_BYTES],
     head_bytes: usize,
     /// Length of the body that is being received, once it is known.
@@ -463,14 +463,14 @@ impl Conversation {
         if LARGE_FRAME_BYTES_MAX < length {
             return Err(Fault::TooLarge);
         }
-        // A sender that is not proven cannot make this side keep anything.
+        // An unauthenticated peer must not make this side allocate a buffer.
         if !self.is_proven && length != 0 {
             return Err(Fault::Forged);
         }
         Ok(length)
     }
 
-    /// Doubles the memory as bytes come, and never takes more than the frame needs.
+    /// Appends bytes to the body. Its capacity doubles as needed, up to the announced length.
     fn grow(&mut self, announced: usize, bytes: &[u8]) {
         let needed = self.body.len() + bytes.len();
         if self.body.capacity() < needed {

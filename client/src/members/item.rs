@@ -29,7 +29,7 @@ pub struct Item<'a> {
     pub expires_at: u64,
     /// Changes with every new value.
     pub token: u64,
-    /// The command that has written it returns the value, as an increment or decrement does.
+    /// Whether the command that wrote the item returns its value, as an increment or decrement does.
     pub is_counted: bool,
     /// Its value.
     pub value: &'a [u8],

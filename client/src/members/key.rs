@@ -61,7 +61,8 @@ pub fn for_programs(cluster_key: &[u8; 32]) -> [u8; 32] {
     blake3::derive_key("violet programs", cluster_key)
 }
 
-/// A text is the same key whether its editor has ended its last line or not. Other bytes are taken as they are.
+/// Strips the final line ending of a text key, so that an editor cannot change the key by adding one. A binary key is
+/// returned unchanged.
 fn without_line_end(bytes: &[u8]) -> &[u8] {
     if as_text(bytes).is_none() {
         return bytes;

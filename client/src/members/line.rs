@@ -15,12 +15,13 @@ use super::{Generation, MemberId, key};
 use crate::AccessKey;
 use crate::wire::cipher;
 
-/// The newest version of questions that programs of this release know.
+/// The highest bulk protocol version that this release's administrative clients support.
 const NEWEST: u8 = 1;
-/// How long a member may take for anything.
+/// The timeout of each connect, read and write.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The pause before each TLS attempt. A node with too many connections closes one too.
+/// The delay before each TLS attempt. One closed connection does not prove that a node lacks TLS: it may have too many
+/// connections.
 const TLS_PAUSES_MS: [u64; 4] = [0, 10, 40, 150];
 
 /// The key with which a client opens a [`Line`].
@@ -69,7 +70,7 @@ pub struct Line {
     stream: TcpStream,
     tls: Option<Box<Tls>>,
     talk: Conversation,
-    /// What is sent next, and what was read.
+    /// The bytes to send next.
     out: Vec<u8>,
     buffer: Vec<u8>,
 }

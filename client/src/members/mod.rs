@@ -63,8 +63,8 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// An address as text, for `read`. The controller names every member at every tick; the standard
-/// formatting took more than half of that.
+/// Formats an address on the stack and passes the text to `read`. The controller derives every member's ID at every tick,
+/// and standard formatting took more than half of that time.
 #[inline]
 fn with_text_of<R>(address: SocketAddrV4, read: impl FnOnce(&[u8]) -> R) -> R {
     const BYTES_MAX: usize = "255.255.255.255:65535".len();
@@ -84,7 +84,7 @@ fn with_text_of<R>(address: SocketAddrV4, read: impl FnOnce(&[u8]) -> R) -> R {
         }
         before.into_iter().for_each(&mut put);
     };
-    // From the back.
+    // The buffer is filled from right to left.
     let [a, b, c, d] = address.ip().octets().map(u16::from);
     put_number(address.port(), Some(b':'));
     put_number(d, Some(b'.'));

@@ -34,7 +34,8 @@ impl Demand {
         *self.records.entry(u16::try_from(bytes).unwrap_or(u16::MAX)).or_default() += records;
     }
 
-    /// The net cost of the records, given that of one; 0 if they free more than they take.
+    /// The net cost of the records, where `cost_of` maps a record's length to its cost; 0 if they free more than they
+    /// take.
     #[must_use]
     pub fn cost(&self, cost_of: impl Fn(usize) -> usize) -> u64 {
         let costs =

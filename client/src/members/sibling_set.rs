@@ -9,9 +9,9 @@ use crate::wire::siblings::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use crate::wire::{VALUE_BYTES_MAX, Value};
 
 const LAYOUT: u8 = 2;
-/// A writer, its counter and the time of its last use.
+/// The size of a version vector entry: a writer, its counter and the time of its last use.
 const SEEN_BYTES: usize = 24;
-/// A writer and a counter.
+/// The size of a dot: a writer and a counter.
 const DOT_BYTES: usize = 16;
 
 /// The values of a set with their timestamps, oldest first.

@@ -38,7 +38,7 @@ pub struct Request {
     pub action: Action,
 }
 
-/// What a [`Request`] asks for. Every action but the last renews the pin.
+/// What a [`Request`] asks for. Every action except `Release` renews the pin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Pin the log as soon as everything accepted so far is written. The response is a [`PinStatus`].
@@ -203,16 +203,16 @@ pub enum Change {
     Stored {
         /// Its key.
         key: Key,
-        /// Its version and place.
+        /// The record's version and log position.
         record: Newest,
     },
     /// The key's record was dropped, leaving no tombstone.
     Purged(Key),
     /// All records of a partition were dropped.
     Dropped {
-        /// There were 2^this partitions.
+        /// The base-2 logarithm of the partition count at that time.
         partitions_log2: u8,
-        /// Which one.
+        /// The dropped partition.
         partition: u16,
     },
 }

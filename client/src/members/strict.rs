@@ -76,10 +76,10 @@ impl Link {
     }
 }
 
-/// A chain that every member has vouched for. It has all writes that were acknowledged before the first was asked.
+/// A chain whose members all reported the same epoch. It has every write acknowledged before the first member was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
-    /// Any change of the chain, and any restart of a member, ends it.
+    /// The chain's epoch, which ends when the chain changes or a member restarts.
     pub epoch: u64,
     /// The member that takes imports.
     pub head: SocketAddr,
@@ -99,7 +99,8 @@ pub struct Chains {
 }
 
 impl Chains {
-    /// Asks these members. A partition gets no chain while that is changing or has a member that does not answer.
+    /// Queries the members for their links. A partition is omitted if its chain is changing or has an unresponsive
+    /// member.
     pub fn find(ask: Ask<'_>, members: &[SocketAddr], partitions: &[u16]) -> Self {
         let mut chains = Self::default();
         let mut by_epoch = BTreeMap::<(u16, u64), BTreeMap<u8, (SocketAddr, Link)>>::new();
@@ -146,7 +147,7 @@ impl Chains {
         })
     }
 
-    /// The member of a partition's chain that is closest to its tail, apart from some.
+    /// The member of a partition's chain that is closest to the tail and not in `except`.
     pub(super) fn last_member(&self, partition: u16, except: &[SocketAddr]) -> Option<SocketAddr> {
         self.members.get(&partition)?.iter().copied().rfind(|member| !except.contains(member))
     }

@@ -27,14 +27,15 @@ use crate::wire::cipher::Secret;
 
 /// The first byte that a TLS client sends.
 pub const HANDSHAKE_RECORD: u8 = 0x16;
-/// A handshake takes less than 1 KiB in each direction.
+/// The most bytes that a peer may send during the handshake, which normally takes less than 1 KiB in each direction.
 pub const HANDSHAKE_BYTES_MAX: usize = 8 * 1024;
 /// What precedes an Ed25519 seed in a PKCS #8 document (RFC 8410, section 10.3).
 const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
-/// Responders also accept P-384, which older releases offer, but it costs far more.
+/// The initiator's crypto provider, which offers only X25519. Responders also accept P-384, which older releases offer,
+/// but it costs far more.
 static INITIATOR_PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..CryptoProvider::clone(&PROVIDER) })
 });

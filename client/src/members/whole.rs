@@ -18,13 +18,13 @@ use super::questions::{self, Copied, DIGEST_LEAVES, Kept, Listed, Request, TIME}
 use crate::placement::Placement;
 use crate::wire::Key;
 
-/// Partitions whose sums are asked for in one question: the answer is not cut.
+/// The most partitions in one digest request. Nodes do not paginate that response.
 const PARTITIONS_PER_QUESTION: usize = 256;
-/// Leaves and records asked for in one question, and the bytes of one that brings records back.
+/// The most digest leaves in one request for keys.
 const LEAVES_PER_QUESTION: usize = 1_024;
 const RECORDS_PER_QUESTION: usize = 512;
 const STORE_BYTES: usize = 128 * 1024;
-/// A member lists no more keys of one leaf.
+/// A leaf's listing that reaches this many keys may have been truncated by the node.
 const LISTED_PER_LEAF_MAX: usize = 1_500;
 
 /// Connections to the members of a cluster.
@@ -32,19 +32,19 @@ const LISTED_PER_LEAF_MAX: usize = 1_500;
 pub struct Members {
     placement: Arc<Placement>,
     credential: Credential,
-    /// By the member's number; `None` for one that does not answer.
+    /// The connections by member index; `None` for a member whose connection failed.
     lines: BTreeMap<u16, Option<Line>>,
 }
 
-/// Partitions, each with a leaf of it as a bit, by the number of the member to ask.
+/// By member index, the (partition, leaf bitmask) pairs to list from that member.
 type LeavesByMember = BTreeMap<u16, Vec<(u16, u32)>>;
 
-/// Where a key is to be read.
+/// A key as one member has listed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Found {
     partition: u16,
     key: Key,
-    /// The newest one sorts first.
+    /// Reversed, so that the newest version sorts first.
     version: std::cmp::Reverse<Version>,
     member: u16,
     removed: bool,
@@ -118,7 +118,7 @@ impl Members {
         unread.len()
     }
 
-    /// Which leaves of these partitions to read from which member, and the partitions that no member tells of.
+    /// Returns the leaves to read from each member, and the partitions for which no member returned a digest.
     fn leaves(&mut self, partitions: &[u16]) -> (LeavesByMember, Vec<u16>) {
         let mut held: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
         for &partition in partitions {
@@ -148,7 +148,7 @@ impl Members {
         (leaves, unread)
     }
 
-    /// Lists the keys in these leaves; returns the partitions of which some are missing.
+    /// Adds the keys in these leaves to `found`. Returns the partitions that could not be listed in full.
     fn list(&mut self, member: u16, mut leaves: &[(u16, u32)], found: &mut Vec<Found>) -> Vec<u16> {
         let mut unread = Vec::new();
         while !leaves.is_empty() {
@@ -175,7 +175,7 @@ impl Members {
         unread
     }
 
-    /// Reads the values under these keys; returns the partitions of which some are missing.
+    /// Visits the values of these keys. Returns the partitions of the keys that could not be fetched.
     fn fetch(
         &mut self,
         member: u16,
@@ -221,7 +221,7 @@ impl Members {
         outcome.into_iter().collect()
     }
 
-    /// Returns what became of the first ones, up to where the member ceased to answer.
+    /// Stores records on one member and returns their results in order. The list ends early if a request fails.
     fn store_at<'r>(&mut self, member: u16, records: impl Iterator<Item = &'r Copied<'r>>) -> Vec<Kept> {
         let mut kept = Vec::new();
         let mut records = records.peekable();

@@ -64,7 +64,7 @@ impl std::error::Error for Error {}
 pub enum Step<'a> {
     /// This fraction of the pinned logs is listed.
     Listed(f64),
-    /// A key's newest record, and the fraction of the records that is fetched with it.
+    /// A key's newest record, and the fraction of all records fetched so far.
     Fetched(&'a Copied<'a>, f64),
 }
 
@@ -174,11 +174,12 @@ impl Snapshot {
         (0..partitions).find(is_missing).map_or(Ok(None), |partition| Err(Error::NoCompleteCopy(partition)))
     }
 
-    /// Only the response to a pin shows that the cluster is strict, and the chains must be found before the pins that count.
+    /// Releases the pins and looks up the chains. The lookup must precede the pins, but only the response to a pin shows
+    /// that the cluster is strict.
     fn start_over_with_chains(&mut self, ask: Ask<'_>) {
         self.release(ask);
         self.members.iter_mut().for_each(|member| (member.has_accepted, member.pinned) = (false, None));
-        // The release may have been lost.
+        // Use a new pin ID, because the request to release the old one may have been lost.
         self.pin = self.pin.wrapping_add(1);
         self.chains = Some(self.find_chains(ask));
     }
@@ -273,8 +274,9 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Whether a record is of a complete copy, or so new that such copies would still have its tombstone. Other members
-    /// may have collected later ones, because they need not notice a partial network partition.
+    /// Whether a record may enter the snapshot: it comes from a complete copy, or is so new that the complete copies
+    /// would still hold a tombstone for it. Other members may have collected later tombstones, because they need not
+    /// notice a partial network partition.
     fn counts(&self, event: &Event) -> bool {
         let holder = &self.members[usize::from(event.address.member)];
         let partition = ((u128::from(event.hash) * holder.complete.len() as u128) >> u64::BITS) as usize;

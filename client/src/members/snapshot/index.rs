@@ -12,13 +12,13 @@ use xxhash_rust::xxh3::xxh3_64;
 pub struct Newest {
     /// Its version.
     pub version: Version,
-    /// Its entry.
+    /// The position of the record's log entry.
     pub locator: Locator,
-    /// It is no tombstone.
+    /// False for a tombstone.
     pub has_value: bool,
 }
 
-/// The records that a log leaves, ordered by key hash so that a partition is a range.
+/// The records that remain after replaying a log, ordered by key hash so that a partition is a range.
 #[derive(Debug, Default)]
 pub struct Index(BTreeMap<(u64, Key), Newest>);
 

@@ -34,11 +34,11 @@ pub(super) struct Event {
 enum Kind {
     Value,
     Tombstone,
-    /// A purge has no locator, so it takes that of the record before it and sorts after that.
+    /// A purge has no locator of its own. It takes the preceding record's locator and sorts after that record.
     Purge,
 }
 
-/// What one log does beside its [`Event`]s.
+/// The partition drops in one member's log, which are not [`Event`]s.
 #[derive(Default)]
 struct Log {
     last_record: Option<Locator>,
@@ -90,7 +90,7 @@ impl<'a> Merge<'a> {
         })
     }
 
-    /// Visits each key's newest record among those that count, unless it is a tombstone. Of equal ones, the first member's wins.
+    /// Visits each key's newest record that `counts` accepts, unless it is a tombstone. On a tie, the first member wins.
     pub(super) fn each_value(
         self,
         counts: impl Fn(&Event) -> bool,

@@ -9,12 +9,12 @@ use crate::members::fields::Reader;
 
 /// The memory for the items that are sorted at once.
 const RUN_BYTES: usize = if cfg!(test) { 512 } else { 4 << 20 };
-/// The runs that are merged at once. More take several passes.
+/// The maximum number of sorted runs in one merge. More runs take several passes.
 const FAN_IN_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
-/// The memory for the read buffers of those runs.
+/// The total size of the read buffers of one merge.
 const MERGE_BYTES: usize = 2 * RUN_BYTES;
 const WRITE_BYTES: usize = RUN_BYTES / 16;
-/// No encoded item is longer.
+/// The maximum length of an encoded item.
 const ITEM_BYTES_MAX: usize = 128;
 
 /// A temporary file, which is deleted when it is dropped.
@@ -31,7 +31,7 @@ pub(super) trait Item: Ord + Sized {
     fn decode(reader: &mut Reader<'_>) -> Option<Self>;
 }
 
-/// Collects items.
+/// Collects items, and spills them to a temporary file as sorted runs.
 pub(super) struct Sorter<'a, T> {
     items: Vec<T>,
     spilled: Option<Runs>,
