@@ -54,9 +54,9 @@ use sockets::Sockets;
 use streams::{Notice, Streams};
 pub use types::*;
 
-/// Receive calls before timers run, so that a flood of unrelated datagrams cannot suppress timeouts.
+/// The most receive calls before timers run, so that a flood of unrelated datagrams cannot suppress timeouts.
 const RECEIVES_MAX: usize = WINDOW_MAX;
-/// The servers that [`Pipeline::fetch_placement`] asks.
+/// The most download attempts that [`Pipeline::fetch_placement`] makes.
 const FETCHES_MAX: usize = 3;
 
 /// A pipelined client for one thread. Do not use it in both processes after a `fork`: each would take the other's replies.
@@ -68,7 +68,7 @@ pub struct Pipeline {
     /// The server list, if it has host names.
     pub(crate) list: Option<ServerList>,
     sockets: Sockets,
-    /// By lane.
+    /// The TCP streams of each lane (reads and writes).
     streams: [Streams<mio::net::TcpStream>; 2],
     /// The version of the routes that the streams know.
     routes_version: u64,
@@ -199,7 +199,8 @@ impl Pipeline {
         self.follow_list();
     }
 
-    /// Blocks until a server has sent the placement, a few have not, or the time is `until`. `wait_max` limits each request.
+    /// Blocks until the placement has arrived, [`FETCHES_MAX`] attempts have failed (one, with a single server), or the
+    /// time is `until`. `wait_max` limits each request.
     pub(crate) fn fetch_placement(&mut self, wait_max: Duration, until: Duration) {
         let version = self.engine.router.version();
         for _ in 0..FETCHES_MAX {
@@ -215,7 +216,7 @@ impl Pipeline {
         }
     }
 
-    /// Applies the result of a finished lookup, and starts one if a server is silent or the last is old.
+    /// Applies a finished DNS lookup, and starts a new one if a server is unresponsive or the last lookup is old.
     fn follow_list(&mut self) {
         let Some(list) = &mut self.list else { return };
         if list.poll().is_some() {
@@ -243,7 +244,7 @@ impl Pipeline {
     fn send(&mut self, flush: Flush) {
         let mut now = self.now();
         if self.engine.has_overdue(now) {
-            // Its reply may have arrived while the caller was not polling.
+            // The overdue operation's reply may have arrived while the caller was not polling.
             self.engine.distances().resume(now);
             self.receive();
             now = self.now();

@@ -50,7 +50,7 @@ pub use transmit::Flush;
 
 /// Timeouts in batches before an operation is sent alone. Other servers may ignore batches.
 const BATCH_ATTEMPTS: usize = 2;
-/// Operations worth a system call while their server is busy anyway.
+/// The queue length that justifies a send call while the server already has requests in flight.
 const BURST_OPERATIONS: usize = 3 * REQUESTS_MAX;
 /// The most that a reply adds to its value.
 const REPLY_OVERHEAD_BYTES: usize = 46;
@@ -109,7 +109,7 @@ pub struct Engine {
     timeout_at: Duration,
     /// When a partial batch that was held back is due.
     linger_until: Duration,
-    /// By lane.
+    /// The bytes charged against the congestion window, per lane (reads and writes).
     in_flight_bytes: [usize; 2],
     /// The congestion window: halved on timeouts, regrown by replies.
     in_flight_bytes_max: usize,
@@ -125,11 +125,11 @@ pub struct Engine {
     offers: Offers,
     /// Set during a single call of the blocking client.
     single_call: Option<SingleCall>,
-    /// The distinct servers that this call has contacted.
+    /// The distinct servers that the blocking client's current single call has contacted.
     pub(crate) asked: Vec<SocketAddr>,
     /// What `options.policy` was derived from; `None` if it is fixed.
     pace: Option<Pace>,
-    /// In ticket order, which is also the order of their times.
+    /// The operations' deadlines in ticket order, which is also time order.
     expiries: VecDeque<Expiry>,
     /// See [`Options::single_bytes_max`].
     single_bytes_max: Option<usize>,
@@ -139,7 +139,7 @@ pub struct Engine {
     items_alone_until: Duration,
     /// A node refused request pieces, so none are sent until this time.
     uncut_until: Duration,
-    /// The batch that is being cut.
+    /// Scratch space for a batch that is being split into pieces.
     long_batch: Batch,
     trickles: Vec<cutting::Trickle>,
     /// A value was too long for a plain GET.
@@ -213,7 +213,7 @@ struct Attempts {
     refusals: Refusals,
     /// An attempt ended without a result or a refusal, so it may have executed.
     may_have_executed: bool,
-    /// It was resent early because the server list changed.
+    /// Whether the request was resent early because the server list changed.
     was_redirected: bool,
     /// When the oldest attempt that may have executed was due.
     started_at: Option<Duration>,
@@ -223,7 +223,7 @@ struct Attempts {
     last_sent_at: Duration,
     /// The server and the socket number of the last attempt.
     last_path: Option<(usize, u32)>,
-    /// The attempt before it had the same.
+    /// Whether the last attempt was a retry with the same server and socket as the attempt before it.
     is_retry_on_same_path: bool,
     /// The value is known to exceed a datagram.
     is_long: bool,
@@ -235,7 +235,7 @@ struct Attempts {
 struct Flight {
     /// `None` for a single request.
     batch_id: Option<MessageId>,
-    /// It went in pieces, which a single request does as a batch of one.
+    /// Whether the flight was split into pieces. A single request is split as a batch of one.
     is_cut: bool,
     lane: Lane,
     server: usize,
@@ -263,12 +263,12 @@ impl Flight {
 /// The sending state for one server.
 #[derive(Debug, Default)]
 struct Link {
-    /// By lane.
+    /// The send queue of each lane (reads and writes).
     queues: [Queue; 2],
     rtt: RttFloor,
     /// The least RTT on this socket, which excludes queueing.
     distance: Option<Duration>,
-    /// It does not split replies, so GET batches must be small enough for one reply datagram.
+    /// Whether the server does not split replies, so that GET batches must be small enough for one reply datagram.
     ignores_reply_limit: bool,
     /// Why the last datagram could not be sent.
     send_error: Option<io::Error>,
@@ -399,7 +399,7 @@ impl Engine {
         ticket
     }
 
-    /// Encodes and queues an operation that has its key. Returns its slot.
+    /// Encodes and queues an operation that holds its key's lock. Returns its slot.
     #[inline(always)]
     fn start(
         &mut self,
@@ -477,7 +477,8 @@ impl Engine {
             .min(self.window.room())
     }
 
-    /// Admits waiters beyond any window, and this many bytes of values, for a caller that would otherwise queue them itself.
+    /// Lets [`WAITERS_MAX`] operations wait for their keys even with a small window, and sets the limit on buffered value
+    /// bytes. For callers that would otherwise queue the operations themselves.
     #[cfg(any(feature = "async", test))]
     pub(crate) fn extend_backlog(&mut self, bytes: usize) {
         (self.pending_max, self.held_bytes_max) = (self.options.window + WAITERS_MAX, bytes);

@@ -10,7 +10,7 @@ use crate::prepared::Owned;
 
 /// The end of a list.
 const NONE: u16 = u16::MAX;
-/// Nearly all buckets are empty, which keeps the branches predictable.
+/// Hash buckets per window slot. Nearly all buckets stay empty, which keeps the branches predictable.
 const BUCKETS_PER_SLOT: usize = 8;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ struct Lock {
     next: u16,
     holders: u16,
     is_write: bool,
-    /// In submission order.
+    /// The operations that wait for this key, in submission order.
     backlog: VecDeque<Waiter>,
 }
 
@@ -75,7 +75,7 @@ impl KeyOrder {
         self.locks.get_mut(usize::from(found)).map(|lock| &mut lock.backlog)
     }
 
-    /// Ends a started operation.
+    /// Releases one operation's hold on its key's lock.
     #[inline]
     pub(super) fn release(&mut self, hash: u64) {
         let (previous, found) = self.find(hash);

@@ -14,7 +14,8 @@ const INFLATION_MAX: usize = 6;
 pub(super) struct ReceiveBuffer {
     capacity: usize,
     reserved: usize,
-    /// The charge of a flight that did not fit. Smaller ones wait too, so that they cannot starve it.
+    /// The buffer space needed by the last flight that did not fit. Smaller flights wait too, so that they cannot starve
+    /// it.
     awaited: usize,
 }
 

@@ -30,7 +30,7 @@ struct Server {
     probe_id: Option<MessageId>,
 }
 
-/// Servers are identified by indices, which never change.
+/// Chooses the server for each operation. Servers are identified by indices, which never change.
 #[derive(Debug)]
 pub(crate) struct Router {
     format: Format,
@@ -77,7 +77,7 @@ impl Router {
         router
     }
 
-    /// Replaces the list, which must not be empty. Servers that it loses become suspects.
+    /// Replaces the server list, which must not be empty. Removed servers become suspects.
     pub(super) fn set_listed(&mut self, now: Duration, list: &[SocketAddr]) {
         let old = std::mem::take(&mut self.listed);
         old.iter().for_each(|&server| self.servers[server].is_listed = false);
@@ -269,7 +269,7 @@ impl Router {
         self.servers[server].heard_at <= Some(sent_at) && self.suspect(now, server)
     }
 
-    /// Returns whether the server became a suspect. An only server never does.
+    /// Marks a server as suspect, unless it is the only one. Returns whether that changed its state.
     pub(super) fn suspect(&mut self, now: Duration, server: usize) -> bool {
         let is_new = self.has_several() && self.is_healthy(server);
         if is_new {
@@ -336,7 +336,7 @@ impl Router {
     }
 }
 
-/// Spreads evenly over these servers.
+/// Picks the server at position `spread`, modulo their number.
 fn pick(mut servers: impl Iterator<Item = usize> + Clone, spread: usize) -> Option<usize> {
     let position = spread.checked_rem(servers.clone().count())?;
     servers.nth(position)

@@ -25,7 +25,7 @@ pub(super) struct Run {
     pub(super) members: Vec<Waiter>,
     /// The member whose command is sent.
     carrier: usize,
-    /// This many of the first members have missed their deadlines.
+    /// The number of operations at the front of `members` that have missed their deadlines.
     pub(super) expired: usize,
 }
 
@@ -54,7 +54,7 @@ impl Run {
     pub(super) fn request(&self) -> Prepared<'_> {
         let mut request = self.members[self.carrier].command.prepared();
         if role_of(&request) == Role::Increment {
-            // The first one creates a missing counter without its step.
+            // The first increment creates a missing counter without adding its own delta.
             let (later, arguments) = (self.later_steps(), &mut request.arguments);
             arguments.delta = arguments.delta.wrapping_add(later);
             arguments.initial = arguments.initial.map(|initial| initial.wrapping_add(later));
@@ -108,7 +108,7 @@ impl Run {
         })
     }
 
-    /// An overwritten set gets a token that matches no item.
+    /// The token that the set at this position returns. An overwritten set gets one that matches no item.
     fn token_of(&self, set: usize, last: u64) -> u64 {
         if set == self.carrier {
             last

@@ -23,16 +23,17 @@ const RECEIVE_BYTES: usize = 1 << 16;
 /// The MSS of a stream, in both directions. Its packets then pass any path that datagrams do, even without ICMP.
 #[cfg(unix)]
 const SEGMENT_BYTES_MAX: u32 = 1_220;
-/// What the kernel may hold back of an upload. A slow one then shows its progress, and is not taken for a stall.
+/// `TCP_NOTSENT_LOWAT`: the most unsent bytes that the kernel buffers, so that a slow upload shows progress and is not
+/// mistaken for a stall.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
-/// The replaced sockets that are still read.
+/// The most replaced sockets that stay open for late replies.
 const RETIRED_MAX: usize = 4;
-/// How long they are, unless all operations end sooner. No attempt waits longer by default.
+/// How long a replaced socket stays open, unless all operations end sooner. No attempt waits longer by default.
 const RETIRED_FOR: Duration = Duration::from_secs(10);
 
-/// Readiness events per wait. They only end the wait, and further ones end the next.
+/// The most readiness events per wait. Events serve only as wake-ups, and any excess wakes the next wait.
 const EVENTS_MAX: usize = 16;
 /// The token of all streams, after those of the two sockets and the waker.
 const STREAMS: Token = Token(3);
@@ -118,7 +119,7 @@ impl Sockets {
     /// Starts to open a stream, whose readiness ends [`Self::wait`].
     pub(super) fn connect(&mut self, to: SocketAddr) -> io::Result<TcpStream> {
         let mut stream = connect(to)?;
-        // It only affects speed, and some systems refuse it while connecting.
+        // `TCP_NODELAY` only affects speed, and some systems refuse it while connecting.
         let _ = stream.set_nodelay(true);
         self.poll()?.registry().register(&mut stream, STREAMS, Interest::READABLE | Interest::WRITABLE)?;
         Ok(stream)
@@ -130,8 +131,8 @@ impl Sockets {
         Ok((socket.recv_buffer_size()?, socket.send_buffer_size()?))
     }
 
-    /// Sends datagrams and returns how many of them were too large. Any other lasting error ends the call, but
-    /// that of a firewall only after the last datagram.
+    /// Sends datagrams and returns how many were too large. A firewall error is returned after all have been tried; any
+    /// other non-transient error is returned at once.
     pub(super) fn send(
         &mut self,
         to: SocketAddr,

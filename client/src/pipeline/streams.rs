@@ -28,11 +28,12 @@ use transfer::Transfer;
 const OPEN_MAX: Duration = Duration::from_secs(3);
 /// An idle stream is closed after half the time that a node allows.
 const REUSE_MAX: Duration = Duration::from_secs(60);
-/// A stream outlives this many large requests that nobody waits for. Behind more, a new stream is faster.
+/// The most abandoned large requests for which a stream stays open. Beyond that, reconnecting is faster than waiting.
 const ABANDONED_MAX: usize = 16;
 /// Streams that are closed before their greeting are retried for this many [stalls](Timeouts::stall).
 const CLOSED_STALLS_MAX: u32 = 2;
-/// A persistent read also makes this many passes. A crowded node closes the connections of a client that is slow to speak.
+/// The minimum number of passes over the servers that a [persistent](Transfer::is_persistent) read makes while its
+/// streams are closed before the greeting. A node with many connections closes those whose first bytes are late.
 const CLOSED_ROUNDS_MIN: u32 = 16;
 /// How long a failed server is remembered.
 const FAILURE_MEMORY: Duration = Duration::from_secs(30);
@@ -44,10 +45,10 @@ pub(super) struct Job {
     pub(super) sequence: u32,
     pub(super) id: MessageId,
     pub(super) command: Owned,
-    /// Best first; never empty.
+    /// The servers to try, best first; never empty.
     pub(super) servers: Vec<SocketAddr>,
     pub(super) expires_at: Duration,
-    /// Datagrams can do the job too, so it waits for a stream only briefly.
+    /// Whether datagrams could carry the command too, in which case it waits for a stream only briefly.
     pub(super) is_offer: bool,
     /// The expected length of the reply.
     pub(super) reply_bytes: usize,
@@ -59,7 +60,7 @@ pub(super) enum End {
     Answered(Result<Output, Error>),
     /// Nothing was sent.
     NoStream(Error),
-    /// It may have been executed.
+    /// The command failed, but may have been executed.
     Failed(Error),
 }
 
@@ -78,13 +79,13 @@ pub(super) struct Streams<S> {
     /// Servers outside `listed` must greet with this tag.
     tag: Option<ClusterTag>,
     listed: Vec<SocketAddr>,
-    /// For the caller to take after each run.
+    /// Events for the caller to drain after each run.
     pub(super) notices: Vec<Notice>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Notice {
-    /// The offered read with this sequence number has no working stream. It goes on.
+    /// The offered read with this sequence number has no responsive stream. The job keeps running.
     Silent(u32),
     /// This server belongs to another cluster.
     Foreign(SocketAddr),
@@ -106,7 +107,7 @@ struct Clock {
 }
 
 impl Clock {
-    /// Whether the time has come. If not, the next run is no later.
+    /// Whether `time` has been reached. If not, schedules a wake-up no later than `time`.
     fn has_reached(&mut self, time: Duration) -> bool {
         if self.now < time {
             self.wake_at = self.wake_at.min(time);
@@ -115,7 +116,7 @@ impl Clock {
     }
 }
 
-/// What the servers of a transfer offer.
+/// The result of looking for a stream among a transfer's servers.
 enum Choice {
     Working(SocketAddr),
     /// A stream has stalled, or has just begun to open.
@@ -486,7 +487,8 @@ impl<S: Read + Write> Streams<S> {
         None
     }
 
-    /// Blames the streams only if all of them are still opening.
+    /// The result of a transfer that timed out. It reports a connection failure only if all its streams are still
+    /// opening.
     fn time_out(&self, transfer: &Transfer) -> End {
         let mut streams =
             transfer.job.servers.iter().filter_map(|server| self.connections.get(server)).peekable();
@@ -499,7 +501,7 @@ impl<S: Read + Write> Streams<S> {
         }
     }
 
-    /// Why a transfer has no stream. A live server's reason says more than a dead one's.
+    /// The error for a transfer without a stream. A live server's failure is preferred, because it is more informative.
     fn cause(&self, transfer: &Transfer) -> Error {
         let fault_of = |server| {
             self.failures.get(server).map_or(Fault::Io(ErrorKind::TimedOut), |failure| failure.fault)

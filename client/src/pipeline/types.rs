@@ -173,7 +173,7 @@ pub struct Completion {
 /// A reusable buffer of outgoing datagrams for one server.
 #[derive(Debug, Default)]
 pub struct Datagrams {
-    /// Contiguous, as GSO needs them.
+    /// The datagrams back to back, as GSO requires.
     pub(super) bytes: Vec<u8>,
     pub(super) lengths: Vec<usize>,
 }

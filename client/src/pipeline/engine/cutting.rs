@@ -10,7 +10,7 @@ use crate::pipeline::Datagrams;
 use crate::wire::MessageId;
 use crate::wire::batch::{BYTES_MAX, LENGTH_BYTES, OVERHEAD_BYTES_MAX, request_pieces};
 
-/// How long to avoid pieces after a node has refused them. It may be upgraded.
+/// How long to avoid pieces after a node has refused them. They are tried again because the node may have been upgraded.
 const UNCUT_FOR: Duration = Duration::from_secs(30);
 
 /// How often a [`Trickle`] sends each piece during one attempt. That suffices if half of them are lost.
@@ -33,7 +33,7 @@ impl Engine {
         self.uncut_until.max(self.items_alone_until) <= now && self.batching != Batching::Unsupported
     }
 
-    /// The limit on the requests of a batch for a server that takes datagrams of this size.
+    /// The limit on the total bytes of a batch's requests, for a server that takes datagrams of this size.
     pub(super) fn batch_bytes_max(&self, now: Duration, datagram_bytes: usize) -> usize {
         let is_cut = self.may_cut(now) && !self.router.is_narrow;
         (datagram_bytes - OVERHEAD_BYTES_MAX).max(if is_cut {
@@ -43,8 +43,8 @@ impl Engine {
         })
     }
 
-    /// Whether a request that travels alone goes in pieces. Other servers than Violet must get a plain PUT, so until a
-    /// batch is answered, only one of its retries does.
+    /// Whether an unbatched request is split into pieces. Servers other than Violet need a plain PUT, so until a batch
+    /// has been answered, a PUT is split on only one of its retries.
     pub(super) fn is_cut_alone(&self, now: Duration, index: usize, datagram_bytes: usize) -> bool {
         let slot = &self.slots[index];
         let bytes_max = match slot.transport {

@@ -14,16 +14,16 @@ use crate::results::Error;
 pub(super) struct Expiry {
     pub(super) ticket: Ticket,
     pub(super) hash: u64,
-    /// The slot in which it last started.
+    /// The slot in which the operation last started.
     pub(super) index: Option<usize>,
-    /// `None` until the engine is told the time.
+    /// When the operation expires; `None` until [`Engine::start_deadlines`] runs.
     pub(super) at: Option<Duration>,
 }
 
 /// Where an incomplete operation is.
 enum Place {
     Slot(usize),
-    /// In the run of this slot, which has later members.
+    /// Merged into this slot's request, together with later operations.
     Run(usize),
     Backlog,
 }
@@ -66,7 +66,8 @@ impl Engine {
         }
     }
 
-    /// Whether an operation's reply would come after its deadline, while it takes the place of others.
+    /// Whether sending an operation would waste capacity: others are in flight, and its deadline is less than one RTT
+    /// away.
     #[inline]
     pub(super) fn is_futile(&self, now: Duration, index: usize) -> bool {
         let Some(limit) = self.options.deadline.filter(|_| self.in_flight_bytes != [0; 2]) else {

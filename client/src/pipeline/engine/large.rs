@@ -11,13 +11,13 @@ use crate::wire::batch::pieces::limited_read_id;
 use crate::wire::session::SessionId;
 use crate::wire::{self, Accept, MessageId, item};
 
-/// The servers that one operation may try streams to.
+/// The most servers to which one operation tries a stream.
 const STREAM_SERVERS_MAX: usize = 5;
 /// The assumed length of a value that has outgrown a datagram. It lets a stream carry 64 such reads.
 const LARGE_REPLY_BYTES: usize = 32 << 10;
 
 impl Engine {
-    /// The caller will run the jobs of [`Self::next_stream_job`].
+    /// Enables TCP streams. The caller must run the jobs of [`Self::next_stream_job`].
     pub(crate) fn enable_streams(&mut self) {
         self.has_streams = true;
     }
@@ -124,7 +124,8 @@ impl Engine {
         self.complete(index, result);
     }
 
-    /// Repeats a read whose value is too long: a plain GET as an item Get, and that on a stream. Returns whether it can.
+    /// Retries a read whose value is too long for its transport: a plain GET becomes an item Get, and an item Get moves
+    /// to a stream. Returns false if there is no larger transport.
     #[cold]
     pub(super) fn move_up(&mut self, index: usize) -> bool {
         let Slot { kind, transport, sequence, id, server, .. } = self.slots[index];

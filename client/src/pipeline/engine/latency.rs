@@ -13,7 +13,7 @@ use crate::wire::MessageId;
 #[derive(Debug, Default)]
 pub(super) struct Latency {
     rtt: Rtt,
-    /// Over all servers, for those that have not been measured.
+    /// The RTT floor over all servers, used for servers without samples of their own.
     floor: RttFloor,
     unconfirmed: Option<Sample>,
 }
@@ -23,12 +23,12 @@ struct Sample {
     id: MessageId,
     server: usize,
     took: Duration,
-    /// A second reply would have arrived by then.
+    /// The time by which a second reply should have confirmed the sample.
     due_at: Duration,
 }
 
 impl Engine {
-    /// Derives the retry schedule from now on, unless the options fix it.
+    /// Derives the retry schedule from measured RTTs from now on, unless the options fix it.
     pub(crate) fn adapt_timeouts(&mut self) {
         if self.options.is_adaptive() {
             self.pace = Some(Pace::default());
@@ -79,7 +79,7 @@ impl Engine {
         link.distance = Some(link.distance.map_or(took, |distance| distance.min(took)));
     }
 
-    /// The measurements may be why nothing is answered in time.
+    /// Discards the RTT floors, because stale measurements may be why nothing is answered in time.
     pub(super) fn forget_rtts(&mut self) {
         self.latency.floor = RttFloor::default();
         self.links.iter_mut().for_each(|link| (link.rtt, link.distance) = (RttFloor::default(), None));

@@ -1,10 +1,11 @@
-//! Offers a stream the operations that datagrams could carry, but slowly: long reads, long writes after loss, and what exceeds the
-//! window to a distant node.
+//! Moves operations to a TCP stream (an *offer*) when datagrams could carry them, but slowly: long reads, long writes
+//! after packet loss, and operations that exceed the congestion window to a distant node.
 //!
 //! Unless datagrams have been lost, no operation waits for such a stream to open, so blocked TCP costs nothing. A read can use both
 //! transports at once, and the first result counts.
 //!
-//! Invariant: a write is offered only before its first datagram, and returns only if no stream has sent it.
+//! Invariant: a write is offered only before its first datagram, and falls back to datagrams only if no stream has sent
+//! it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,26 +22,26 @@ use crate::wire::{self, Accept, item};
 const PIECES_BYTES_MAX: usize = 4 << 10;
 /// How long a loss makes streams the better choice for anything above one datagram.
 const LOSSY_FOR: Duration = Duration::from_secs(30);
-/// The time between attempts to open a stream ahead of need. A full node displaces idle ones.
+/// The time between attempts to open a stream ahead of need. A node at its stream limit closes idle streams to make room.
 const OPEN_INTERVAL: Duration = Duration::from_secs(2);
 /// From this RTT on, a full window means that the path has room for more. Below it, the node is the limit.
 const DISTANT_RTT: Duration = Duration::from_millis(10);
-/// The replicas among which a single call looks for an open stream.
+/// How many replicas a single call checks for an open stream.
 const REPLICA_CHOICES: usize = 3;
-/// The keys whose value lengths are remembered.
+/// The number of entries in the cache of value lengths.
 const LENGTHS_MAX: usize = 4_096;
 
 /// The state of an operation's offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Offer {
     None,
-    /// A stream has it, and no datagram is due.
+    /// The operation is on a stream only, and can still fall back to datagrams.
     First,
     /// A stream and datagrams both have this read.
     Racing,
     /// Datagrams have failed, and the stream goes on.
     Last,
-    /// The stream has ended.
+    /// The attempt on a stream has ended, and the operation is not offered again.
     Spent,
 }
 
@@ -50,7 +51,7 @@ pub(super) struct Offers {
     lossy_until: Duration,
     /// By lane, the servers that have a working stream.
     open: [Vec<SocketAddr>; 2],
-    /// By lane, the operations that need a stream. Shorter ones do not queue behind them.
+    /// Per lane, the number of operations that need a stream. Shorter operations do not queue behind them.
     pub(super) bulk: [usize; 2],
     /// The last read whose known length needs a stream.
     last_large: Option<u32>,
@@ -119,7 +120,7 @@ impl Engine {
         !self.stream_queue.is_empty() || !self.offers.wanted.is_empty()
     }
 
-    /// Offers a new operation if its value is long. Returns whether it did.
+    /// Offers a new operation to a stream if its value is expected to be long. Returns whether it did.
     #[inline]
     pub(super) fn starts_on_stream(&mut self, index: usize) -> bool {
         let (Slot { kind, hash, datagram, .. }, offers) = (&self.slots[index], &self.offers);
@@ -147,8 +148,9 @@ impl Engine {
         self.offer_first(index, self.stream_server(hash, kind))
     }
 
-    /// The server for an operation on a stream. A node admits few streams, so a single read prefers a replica that has one. On a
-    /// full link, where more streams would lose more, any node with one will do.
+    /// The server for an operation on a stream. A node admits few streams, so a single read prefers a replica with an
+    /// open one. On a congested link, where more streams would add loss, any healthy listed node with an open stream will
+    /// do.
     pub(super) fn stream_server(&self, hash: u64, kind: Kind) -> usize {
         let open = &self.offers.open[Lane::of(kind) as usize];
         let route = |spread| self.router.route(hash, kind, spread, 0);
@@ -171,7 +173,8 @@ impl Engine {
                 && self.offers.last_large.is_some_and(|sequence| self.window.slot(sequence).is_some()))
     }
 
-    /// Offers the operations that wait for the window: all if their server is distant, and long ones after loss.
+    /// Offers a stream the operations that flow control holds back: all if their server is distant, and long ones after
+    /// loss.
     pub(super) fn offer_excess(&mut self, server: usize, lane: Lane) {
         let is_distant = self.offers.may_exceed_window
             && Some(DISTANT_RTT) <= self.links[server].distance
@@ -237,7 +240,8 @@ impl Engine {
         self.stream_queue.push_back(slot.sequence);
     }
 
-    /// Retries a read. It moves to a stream if its reply was incomplete, and adds one if that has vanished twice.
+    /// Retries a read. It moves to a stream if its reply was incomplete. After two timeouts it uses a stream and
+    /// datagrams at once.
     pub(super) fn on_read_timeout(&mut self, now: Duration, index: usize) {
         let Slot { sequence, attempts, .. } = &mut self.slots[index];
         attempts.is_long |= self.pieces.has_part_of(*sequence);
@@ -256,14 +260,15 @@ impl Engine {
         }
     }
 
-    /// The attempt whose timeout applies. Early retries of a long read would only take a full link from its stream.
+    /// The index into the retry schedule for this attempt. A long read that is also on a stream skips the short timeouts,
+    /// because early retries would compete with the stream for bandwidth.
     pub(super) fn paced_attempt(&self, index: usize, attempt: u32) -> u32 {
         let slot = &self.slots[index];
         let is_beside_stream = slot.offer == Offer::Racing && slot.attempts.is_long && self.pace.is_some();
         if is_beside_stream && self.options.deadline.is_none() { attempt.max(WIDE_ATTEMPTS) } else { attempt }
     }
 
-    /// Adds datagrams to a read whose stream is silent.
+    /// Also sends a read by datagram when its stream is unresponsive.
     pub(in crate::pipeline) fn on_stream_silent(&mut self, sequence: u32) {
         if let Some(index) =
             self.window.slot(sequence).filter(|&index| self.slots[index].offer == Offer::First)
@@ -299,13 +304,14 @@ impl Engine {
         true
     }
 
-    /// Returns the end of an offer if it is the operation's result. Otherwise datagrams go on, and report any lasting error.
+    /// Handles the end of an offered operation's stream attempt. Returns `end` if it is the operation's result. Otherwise
+    /// the operation continues by datagram, which reports any persistent error.
     pub(super) fn on_offer_end(&mut self, index: usize, end: End) -> Option<End> {
         let slot = &mut self.slots[index];
         let offer = std::mem::replace(&mut slot.offer, Offer::Spent);
         match end {
             End::Answered(Ok(_)) => {
-                // A stream has done what datagrams could not.
+                // The stream succeeded where datagrams needed retries, so treat the path as lossy.
                 if 0 < slot.attempts.retries {
                     self.offers.on_loss(self.offers.now);
                 }

@@ -1,4 +1,4 @@
-//! Makes a retry differ from the attempt that vanished: first small datagrams without GSO, then a new socket.
+//! Varies retries after unanswered attempts: first small datagrams without GSO, then a new socket.
 //!
 //! A node relays a reply through NAT only if it sees the request twice from one port. So a request that leaves a server or socket
 //! after one attempt is sent there once more.
@@ -9,9 +9,9 @@ use super::{Engine, Flight, Slot};
 use crate::pipeline::{Datagrams, NETWORK_DATAGRAM_BYTES};
 use crate::udp::SILENT_ATTEMPTS_MAX;
 
-/// The silent attempts after which the path counts as narrow.
+/// After this many unanswered attempts the path counts as narrow: datagrams are kept small and sent without GSO.
 pub(super) const WIDE_ATTEMPTS: u32 = 2;
-/// How long it then does.
+/// How long datagrams stay small once the path counts as narrow.
 const NARROW_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -19,9 +19,9 @@ pub(super) struct Path {
     narrow_until: Duration,
     /// Attempts that went unanswered one after the other, of any operations, since the last reply or new socket.
     silent_attempts: u32,
-    /// Only a flight that left at or after this time adds to them.
+    /// Only a flight sent at or after this time increments `silent_attempts`.
     counted_at: Duration,
-    /// Counts the sockets.
+    /// The current socket's number, incremented on each replacement.
     pub(super) socket: u32,
     /// The server and sequence number of each second copy that is due.
     second_copies: Vec<(usize, u32)>,
@@ -35,7 +35,7 @@ impl Path {
 }
 
 impl Engine {
-    /// Applies what changes with time alone.
+    /// Updates the time-dependent state: whether the path is narrow or lossy, and whether the placement has expired.
     #[inline]
     pub(in crate::pipeline) fn advance(&mut self, now: Duration) {
         self.router.is_narrow = now < self.path.narrow_until;
@@ -102,7 +102,7 @@ impl Engine {
             let Some(index) = self.window.slot(sequence) else { continue };
             let Slot { datagram, attempts, .. } = &self.slots[index];
             let fits = !self.router.is_narrow || datagram.len() <= NETWORK_DATAGRAM_BYTES;
-            // A read that has moved up has no attempts.
+            // `move_up` resets a read's attempts, and such a read needs no second copy.
             if 0 < attempts.sent
                 && fits
                 && !self.is_expired(now, index)

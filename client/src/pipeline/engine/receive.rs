@@ -12,7 +12,7 @@ use crate::wire::{self, Format, MessageId, Response, Status, batch};
 
 /// How long to avoid batches when only single requests were answered. The server may just have been starting.
 const BATCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// How long to send item commands alone after a node refused one in a batch. It may be upgraded.
+/// How long to send item commands unbatched after a node refused one in a batch. The node may be upgraded meanwhile.
 const ITEMS_ALONE_FOR: Duration = Duration::from_secs(30);
 /// The congestion window grows by one byte for this many bytes of completed operations.
 const GROWTH_DIVISOR: usize = 4;

@@ -14,7 +14,7 @@ use crate::wire::{self, MessageId};
 const LINGER: Duration = Duration::from_millis(1);
 /// A partial batch lingers only behind this many flights, which keep its server busy.
 const LINGER_FLIGHTS: usize = 2;
-/// Requests in flight to servers without batches, which tend to have small queues.
+/// The most requests in flight to servers without batch support, which tend to have small queues.
 const SINGLES_MAX: usize = 64;
 /// The placement is not worth fetching for this many operations or fewer.
 const UNROUTED_OPERATIONS: u64 = REQUESTS_MAX as u64;
@@ -148,7 +148,7 @@ impl Engine {
             let Some(index) = self.window.slot(sequence) else { continue };
             if self.is_expired(now, index) {
                 self.time_out(index);
-                // Its successor starts in the next pass.
+                // Transmit again at once, to start the next operation on the same key.
                 self.linger_until = now;
             } else if self.needs_stream_instead(now, index) {
                 self.move_to_stream(index);

@@ -25,7 +25,7 @@ pub(super) struct Discovery {
     pub(super) fetch: Option<Fetch>,
     fetches: usize,
     tag: Option<ClusterTag>,
-    /// Set if the table has unlisted members but no tag.
+    /// When the placement expires. Set only if it has unlisted members but no cluster tag.
     expires_at: Option<Duration>,
     pub(super) has_expired: bool,
     /// Counts the changes of the list, the table and the tag.
@@ -122,7 +122,8 @@ impl Router {
         self.discovery.fetch.as_ref().map(|fetch| fetch.retry_at)
     }
 
-    /// Starts a download unless one is running. Listed servers have the last word, so others are asked only if those are silent.
+    /// Starts a placement download unless one is running. Listed servers are authoritative, so other members are asked
+    /// only if all listed servers are suspects.
     pub(crate) fn start_fetch(&mut self, now: Duration, wait_max: Duration) {
         if self.discovery.fetch.is_some() {
             return;
@@ -233,7 +234,8 @@ impl Router {
         self.install(now, placement);
     }
 
-    /// Behind a proxy or NAT no member has a known address, and theirs could belong to another cluster.
+    /// Whether the placement's addresses may be contacted directly. Behind a proxy or NAT none of them is known to the
+    /// client, and they could belong to another cluster.
     fn is_direct(&self, placement: &Placement) -> bool {
         self.is_zero_hop
             || placement.members().iter().any(|member| self.indices.contains_key(&member.address))

@@ -16,15 +16,16 @@ use crate::wire::stream::{
 };
 use crate::wire::{MessageId, Status};
 
-/// Unanswered requests on one stream.
+/// The most unanswered requests on one stream.
 pub(super) const AWAITED_MAX: usize = 1_024;
-/// No request is added to this many bytes of requests and expected replies, because its time to start runs while it is queued.
+/// A stream takes no further request once this many bytes of requests and expected replies are outstanding, because a
+/// request's start deadline keeps running while it is queued.
 const AWAITED_BYTES_MAX: usize = 2 << 20;
 /// Requests share a system call up to this length.
 const OUTPUT_BYTES_MAX: usize = 32 << 10;
 /// The first size of the input buffer, which doubles whenever it is full.
 const INPUT_BYTES_MIN: usize = 16 << 10;
-/// How often an idle stream is checked for its end. Small calls beside it then cost no further system call.
+/// How often an idle stream is checked for closure, so that UDP calls do not each pay an extra system call.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest reply, after its length field.
 const REPLY_BYTES_MAX: usize = LARGE_VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX;
@@ -45,13 +46,13 @@ pub(super) const CLOSED: Fault = Fault::Io(ErrorKind::ConnectionReset);
 #[derive(Debug)]
 pub(super) struct Connection<S> {
     socket: S,
-    /// The process that opened it. A forked child would repeat its nonces.
+    /// The PID that opened the stream. A forked child would reuse its encryption nonces.
     process: u32,
     phase: Phase,
     signer: Option<Signer>,
     encryption: Option<Box<Encryption>>,
     pub(super) opened_at: Duration,
-    /// No earlier than the node sent the greeting, so that deadlines err on the safe side.
+    /// When the greeting was read. The node sent it earlier, so deadlines relative to it err on the safe side.
     greeted_at: Duration,
     /// When bytes last arrived, the oldest request was sent, or a full socket took more.
     pub(super) progress_at: Duration,
@@ -63,12 +64,12 @@ pub(super) struct Connection<S> {
     pub(super) tag: Option<ClusterTag>,
     nonce: Option<Nonce>,
     awaited_bytes: usize,
-    /// It has carried a request.
+    /// Whether the stream has carried a request.
     pub(super) was_used: bool,
     checked_at: Duration,
     /// The socket has not taken all of `output`.
     is_blocked: bool,
-    /// For the next `advance` to report. A socket reports a refused connection only once.
+    /// A send error saved for the next `advance`, because a socket reports a refused connection only once.
     send_error: Option<io::Error>,
     input: Vec<u8>,
     /// The part of `input` that has been received.

@@ -10,7 +10,7 @@ pub(super) const STALL_MAX: Duration = Duration::from_secs(1);
 const SLOW_STALL_MAX: Duration = Duration::from_secs(2);
 /// On a lossy path a stream may be silent for this many retry schedules, because TCP backs off exponentially.
 const LOSSY_SILENCES: u32 = 3;
-/// A stall may take this part of a deadline, which leaves the rest for failover.
+/// The stall timeout is limited to the deadline divided by this, which leaves the rest for failover.
 const STALLS_PER_DEADLINE: u32 = 3;
 /// [`Timeouts::offer`] in steps, which covers one TCP retransmission.
 const OFFER_STEPS: u32 = 3;
@@ -53,7 +53,7 @@ impl Timeouts {
         }
     }
 
-    /// Allows for the measured RTT. On a lossy path, datagrams would do no better than a stream.
+    /// Adjusts the timeouts to the measured RTT. A lossy path lengthens them, because datagrams would do no better there.
     pub(in crate::pipeline) fn on_path(self, rtt: Duration, is_lossy: bool) -> Self {
         let [offer, stall] = [self.offer, self.stall].map(|time| time.max(rtt * 5 / 4));
         match is_lossy {
@@ -68,7 +68,7 @@ impl Timeouts {
         }
     }
 
-    /// Where replies take this long, silence is congestion, which a second attempt would add to.
+    /// Lengthens the timeouts to suit the reply latency. Slow replies indicate congestion, which a retry would add to.
     pub(super) fn after(self, latency: Duration) -> Self {
         let [offer, stall] = [self.offer, self.stall].map(|time| time.max(self.stall_max.min(latency * 4)));
         let silence = self

@@ -13,13 +13,14 @@ use crate::wire::Status;
 use crate::wire::item::Reply;
 use crate::wire::stream::{START_WITHIN, TOO_LATE};
 
-/// The time to start for a read, and for the last attempt of a write on a slow path: 1 MiB at 140 kbit/s.
+/// The time within which a node must start a read, or the last attempt of a write on a slow path. It allows for 1 MiB at
+/// 140 kbit/s.
 const SLOW_START_WITHIN: Duration = Duration::from_secs(60);
-/// The attempts of a read while streams make progress.
+/// After this many attempts, progress on the streams no longer extends a read's time limit.
 const READ_ATTEMPTS_MAX: u32 = 16;
 /// A persistent read waits for this many retry schedules while nodes turn it away.
 const CROWDED_SCHEDULES: u32 = 3;
-/// The longest pause after a node has displaced its stream.
+/// The longest backoff after a node has closed a stream to make room for another client.
 const DISPLACED_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -27,15 +28,15 @@ pub(super) struct Transfer {
     pub(super) job: Job,
     /// When it last waited for a working stream, or else was submitted.
     pub(super) waiting_since: Duration,
-    /// When the current pass over the servers starts. One that fails after this is skipped.
+    /// When the current pass over the servers starts. A server that fails after this time is skipped in that pass.
     pub(super) round_at: Duration,
     /// The servers that have an unanswered attempt.
     pub(super) holders: Vec<SocketAddr>,
     pub(super) attempts: u32,
-    /// How often every server has turned it away, or one has displaced its stream.
+    /// The number of times that all servers failed, or that a node closed the stream to make room for another client.
     pub(super) refused_rounds: u32,
     pub(super) was_overloaded: bool,
-    /// It is an offered read, and the caller relies on the streams alone.
+    /// Whether to notify the caller if the streams fall silent. Set for an offered read until that has happened once.
     pub(super) reports_silence: bool,
     first_sent_at: Option<Duration>,
     may_have_executed: bool,
@@ -64,7 +65,8 @@ impl Transfer {
         self.job.command.kind().is_read()
     }
 
-    /// Whether it is a read that only a stream can serve, and that has time to wait for a place at a crowded node.
+    /// Whether this is a read that needs a stream and has no deadline, so that it can wait for a node at its connection
+    /// limit.
     pub(super) fn is_persistent(&self) -> bool {
         self.is_read() && !self.job.is_offer && self.job.expires_at == Duration::MAX
     }
@@ -75,8 +77,8 @@ impl Transfer {
         timeouts.total.saturating_mul(if is_crowded { CROWDED_SCHEDULES } else { 1 })
     }
 
-    /// A node has given the place of a stream of this age to another client. If all reconnected at once, they would keep displacing
-    /// each other, so the pause is random.
+    /// Backs off after a node has closed a stream of this age to make room for another client. The delay is jittered,
+    /// because clients that reconnect together would keep displacing each other.
     pub(super) fn on_displaced(&mut self, now: Duration, age: Duration) {
         self.refused_rounds += 1;
         let share = xxh3_64_with_seed(&self.job.id.0, self.refused_rounds.into()) as u8;
@@ -89,7 +91,7 @@ impl Transfer {
         self.attempts == 0 && !self.is_read() && self.job.command.prepared().fits_datagram()
     }
 
-    /// `progress_at` is when a value last moved on any stream.
+    /// Whether there is still time for another attempt. `progress_at` is when a value last moved on any stream.
     pub(super) fn may_send(&self, now: Duration, progress_at: Duration, timeouts: Timeouts) -> bool {
         match self.first_sent_at {
             None => now - self.waiting_since < timeouts.total,
@@ -109,7 +111,7 @@ impl Transfer {
         if self.is_slow || self.is_read() { now + SLOW_START_WITHIN } else { first + START_WITHIN }
     }
 
-    /// Returns the end, unless the reply calls for a retry.
+    /// Handles a reply. Returns the job's result, or `None` if the reply calls for a retry.
     pub(super) fn on_reply(
         &mut self,
         now: Duration,
