@@ -129,17 +129,17 @@ pub struct KeyFile {
 
 /// A cluster key, and the warning about its file.
 type ReadKey = ([u8; 32], Option<String>);
-/// The session and the command both ask for the key, and a pipe can be read only once.
+/// Caches the cluster key: the session and the command both need it, and a pipe can be read only once.
 static KEY: OnceLock<Result<ReadKey, String>> = OnceLock::new();
 static BACKUP_KEY: OnceLock<Result<AccessKey, String>> = OnceLock::new();
 
 impl KeyFile {
-    /// Why the file that was read may not be the key that it seems to be.
+    /// The warning about invisible characters in the cluster key file, if it was read and has any.
     pub fn warning() -> Option<&'static str> {
         KEY.get()?.as_ref().ok()?.1.as_deref()
     }
 
-    /// Whether a file was named.
+    /// Whether a cluster key file was named explicitly.
     pub fn is_given(&self) -> bool {
         self.cluster_key_file.is_some()
     }
@@ -159,7 +159,7 @@ impl KeyFile {
         self.backup_key()?.map_or_else(|| self.read(list), |key| Ok(Credential::backup(&key)))
     }
 
-    /// The credential of any other command; `list` is how the servers were given.
+    /// The credential of a command that needs the cluster key. `list` is the value of `--servers`.
     pub fn read(&self, list: &str) -> Result<Credential, Failure> {
         let key = self.cluster_key(list)?;
         if self.backup_key_file.is_some() && key == key::development() {
@@ -191,7 +191,7 @@ fn has_prefix(name: &[u8], prefix: Option<&str>) -> bool {
     prefix.is_none_or(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
-/// Why a member that should be there does not take part in the conversation, to which this key was brought.
+/// Converts a bulk connection error into a failure, with advice if a wrong or missing key may be the cause.
 pub fn not_reached(error: &io::Error, credential: &Credential) -> Failure {
     Failure::NotReached(match error.kind() {
         ErrorKind::ConnectionReset | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {

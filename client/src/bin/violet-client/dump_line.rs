@@ -1,4 +1,4 @@
-//! A dump as text: a line of JSON for each key, with one before them and one behind.
+//! The dump format: one JSON line per key, between a header line and a trailer line.
 //!
 //! ```text
 //! {"violet_dump":1,"release":"0.1.0"}
@@ -6,9 +6,10 @@
 //! {"end":true,"keys":1,"unread_partitions":0}
 //! ```
 //!
-//! What is no text has `_hex` at the end of its name. `written` says which write it was: when, and by which process. Without it the
-//! line counts as written now, so lines made by hand or by other programs can be loaded, too. Every later release reads this form.
-//! The line of an item also has a `token`, and `expires` if it has a TTL.
+//! A field whose bytes are not UTF-8 is hex-encoded and gets the suffix `_hex`. `written` is the write's version: its
+//! time and the writing process. A line without it counts as written now, so hand-written or generated lines can be
+//! loaded too. Every later release reads this format. The line of an item also has a `token`, and `expires` if it has a
+//! TTL.
 
 mod reader;
 mod record;
@@ -25,12 +26,12 @@ pub use violet_client::members::dump_writer::{begin, end, push, push_found};
 const EXPECTED_KEY: &str =
     r#"expected {"key":"NAME"}, as 'dump --keys' prints it; pass plain keys as arguments"#;
 
-/// What a line says.
+/// A parsed line of a dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
-    /// A dump begins.
+    /// The header.
     Begin,
-    /// What stands under a key.
+    /// One key and its value.
     Record(Box<Record>),
     /// The trailer: how many records the dump has, and how many partitions may lack some.
     End { keys: Option<u64>, unread_partitions: u64 },
@@ -39,7 +40,7 @@ pub enum Line {
 /// Reads a line.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of why the line is invalid.
 pub fn parse(line: &[u8]) -> Result<Line, String> {
     parse_with(line, Values::Required)
 }

@@ -1,5 +1,5 @@
-//! The command line of the client: parses arguments, asks the servers, prints, and says by its exit
-//! code how it went. See [`args`] for what can be said and [`report`] for what is printed.
+//! The entry point of `violet-client`: parses the arguments, runs the command and sets the exit code. See [`args`] for
+//! the options and [`report`] for the output.
 
 mod activate;
 mod args;
@@ -37,7 +37,8 @@ use violet_client::servers::{Found, ServerList};
 use violet_client::wire::{KEY_BYTES_MAX, item};
 use violet_client::{AccessKey, Client, Error, Format, ItemError, Key, Operation, Server, ServersError};
 
-/// A longer file is the wrong one. Other values that are too long are refused with their length.
+/// The most bytes read for a value. It exceeds the value limit, so that a slightly oversized value is refused with its
+/// length.
 const VALUE_FILE_BYTES_MAX: usize = 2 * item::LARGE_VALUE_BYTES_MAX;
 
 fn main() -> ExitCode {
@@ -194,7 +195,7 @@ struct Session<'a> {
     servers: Vec<Server>,
     /// The servers in the client's site, if that is known.
     local: Vec<SocketAddr>,
-    /// Servers of the list whose hosts have no address.
+    /// The errors of listed servers whose host names did not resolve.
     unknown: Vec<ServersError>,
     report: &'a mut Report,
     /// The value of `--deadline-ms`.
@@ -256,7 +257,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Raw keys have 32 bytes, so the same word is another key in each format. Who mixes them up is told.
+    /// Prints a hint if a missing key exists in the other wire format. Raw keys are padded to 32 bytes, so the same name
+    /// is a different key in each format.
     fn look_under_the_other_format(&mut self, key: &[u8], started: Instant) {
         if KEY_BYTES_MAX < key.len() {
             return;
@@ -344,7 +346,7 @@ impl<'a> Session<'a> {
         Err(Failure::Usage(format!("{problem}; name the one to {action} with --servers {form}{alternative}")))
     }
 
-    /// Asks the servers one thing, and says so when it takes long.
+    /// Runs a request, and prints a notice if the reply is slow.
     fn ask<T, E: Into<Failure>>(
         &mut self,
         request: impl FnOnce(&mut Client) -> Result<T, E>,
@@ -360,7 +362,7 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Asks all servers, or one and no other, and prints a line for each.
+    /// Sends the operation to all servers, or to one random server without failover, and prints a line for each.
     fn each(&mut self, reach: &Reach, operation: Operation<'_>) -> Result<(), Failure> {
         let addresses: Vec<SocketAddr> = match reach.one {
             true => vec![self.client.random_server()],

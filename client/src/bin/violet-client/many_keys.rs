@@ -15,7 +15,7 @@ use violet_client::{Client, Command, Format, Output, Value};
 
 /// The largest input file. Use `load` for larger ones, because it streams.
 const FILE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The keys of one call. Their results are printed before the next call.
+/// The most keys in one batch call. Their results are printed before the next call.
 const KEYS_MAX: usize = 10_000;
 
 /// One multi-key command.

@@ -21,7 +21,7 @@ use violet_client::{Client, Error};
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// A recovery normally takes a few fsyncs. One that is still incomplete after this long is requested again.
 const REQUEST_EVERY: Duration = Duration::from_secs(2);
-/// Partition numbers in one line of text. The JSON has all.
+/// The most partition numbers listed in a line of text. The JSON output lists all.
 const PARTITIONS_NAMED_MAX: usize = 8;
 
 /// The options of `recover`.

@@ -21,7 +21,7 @@ use violet_client::{
 };
 
 const EXIT_NO_SUCH_KEY: u8 = 1;
-/// Only `health` uses it.
+/// The exit code of `health` for an unhealthy cluster.
 const EXIT_UNHEALTHY: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 const EXIT_TIMED_OUT: u8 = 3;
@@ -29,10 +29,10 @@ const EXIT_REFUSED: u8 = 4;
 const EXIT_CONFLICT: u8 = 5;
 const EXIT_NUMBER_LOST: u8 = 6;
 
-/// What a list of members has behind one that has left as planned.
+/// The suffix that marks a decommissioned member in a membership list.
 const LEFT: &str = " left";
 
-/// A person who waits for longer wants to know that something happens.
+/// How long a request may take before the "no reply yet" notice is printed.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 /// Why a command failed.
@@ -42,7 +42,7 @@ pub enum Failure {
     Usage(String),
     /// There is no such key.
     NoSuchKey(Vec<u8>),
-    /// A server did not do it.
+    /// A request to a server failed.
     Server(Error),
     /// A server that was told to leave still answers after this many seconds.
     StillThere(String, u64),
@@ -52,7 +52,7 @@ pub enum Failure {
     NotReady,
     /// Some members could not be asked.
     NotReached(String),
-    /// Some values found no room.
+    /// A node lacks the memory or disk space for some records.
     NoRoom(String),
     /// A node refused an operator command, or the command was cancelled.
     Refused(String),
@@ -215,7 +215,7 @@ impl Report {
         Self { is_json, exit_code: 0, refusals: BTreeMap::new() }
     }
 
-    /// The code for the worst that was reported. A time-out outweighs a refusal: asking again may help.
+    /// The exit code for the reported failures. A timeout outranks all others, because a retry may help.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.exit_code)
     }
@@ -231,7 +231,7 @@ impl Report {
         self.line(text, || object)
     }
 
-    /// A key was stored or removed: nothing to say but in JSON.
+    /// Reports that a key was stored or removed. Prints nothing without `--json`.
     pub fn done(&self, key: &[u8]) -> Result<(), Failure> {
         self.line("", || with_bytes(json!({ "outcome": "success" }), "key", key))
     }
@@ -263,7 +263,7 @@ impl Report {
         print(&[&found.bytes])
     }
 
-    /// What was found under one key of many: a line as in a dump.
+    /// Prints one value of a multi-key command, as a dump line unless `--json` is set.
     pub fn found_among(&self, key: &[u8], found: &Stored) -> Result<(), Failure> {
         if self.is_json {
             return self.found(key, found);
@@ -319,7 +319,7 @@ impl Report {
     pub fn failure_among(&mut self, key: &[u8], failure: &Failure) {
         if self.is_json {
             let failure = with_bytes(self.failed(failure), "key", key);
-            // When this fails, only the exit code is left to tell it.
+            // If printing fails, the exit code still reports the failure.
             let _ = print_json(&failure);
         } else if let Failure::Server(Error::Refused { status, .. }) = failure
             && let Some(refusal) = Refusal::of(*status)
@@ -340,14 +340,14 @@ impl Report {
         }
     }
 
-    /// What may help whoever reads it; programs that read JSON need none.
+    /// Prints advice to standard error, except with `--json`.
     pub fn hint(&self, text: &str) {
         if !self.is_json {
             complain(text);
         }
     }
 
-    /// Says, once a second has passed, that there is no reply yet; not after what it returns is gone.
+    /// Prints "no reply yet" after one second, unless the returned guard is dropped first.
     pub fn waiting(&self) -> Option<mpsc::Sender<()>> {
         if self.is_json {
             return None;
@@ -358,11 +358,11 @@ impl Report {
                 complain("no reply yet, still trying …");
             }
         };
-        // Without a thread there is only no notice.
+        // If the thread cannot start, only the notice is lost.
         thread::Builder::new().spawn(notice).ok().map(|_| waiting)
     }
 
-    /// A server of the list whose host has no address.
+    /// Reports a listed server whose host name did not resolve.
     pub fn unknown(&mut self, error: &ServersError) {
         let name = match error {
             ServersError::Entry { text, .. } => text.clone(),
@@ -371,7 +371,7 @@ impl Report {
         self.failure_of(Some(&name), &Failure::NotReached(error.to_string()));
     }
 
-    /// A key was stored with a context, and this is the new one.
+    /// Prints the new context after a put with a context.
     pub fn done_with_context(&self, key: &[u8], context: &[u8]) -> Result<(), Failure> {
         self.line(&format!("context {}", hex(context)), || {
             with_bytes(json!({ "outcome": "success", "context": hex(context) }), "key", key)
@@ -393,7 +393,7 @@ impl Report {
         })
     }
 
-    /// A server that was told to leave still answers: what to read while waiting, not a result.
+    /// Prints the progress of a leave to standard error.
     pub fn still_leaving(&self, name: &str, seconds: u64, progress: &str) {
         complain(&format!("{name} is still leaving after {seconds} s{progress}"));
     }
@@ -436,7 +436,7 @@ impl Report {
     pub fn members(&mut self, name: &str, address: SocketAddr, reply: &Reply) -> Result<(), Failure> {
         let text = successful(address, reply, Reply::text)?;
         self.line(text.trim_end(), || {
-            // Programs take a member for two words, so what else is known of it stands beside the list.
+            // Scripts expect two words per member, so the members that have left go into a separate field.
             let without_left = |line: &str| line.strip_suffix(LEFT).unwrap_or(line).to_owned();
             let members: Vec<String> = text.lines().map(without_left).collect();
             let left = text.lines().filter(|line| line.ends_with(LEFT));
@@ -445,7 +445,7 @@ impl Report {
         })
     }
 
-    /// Which members answer for a key, as a server sees it.
+    /// Prints a key's replicas, as one server reports them.
     pub fn holders(&self, key: &[u8], name: &str, address: SocketAddr, reply: &Reply) -> Result<(), Failure> {
         let text = successful(address, reply, Reply::text)?;
         self.line(text.trim_end(), || {
@@ -455,7 +455,7 @@ impl Report {
         })
     }
 
-    /// One server's answer to a question about itself, or why it has none.
+    /// Prints one server's reply to an administrative request, or its error.
     pub fn answer(
         &mut self,
         name: &str,
@@ -506,7 +506,7 @@ impl Report {
         if let Failure::NoSuchKey(key) = failure {
             object = with_bytes(object, "key", key);
         }
-        // When this fails, only the exit code is left to tell it.
+        // If printing fails, the exit code still reports the failure.
         let _ = print_json(&object);
     }
 
@@ -556,7 +556,7 @@ fn shown(
     })
 }
 
-/// A part of a successful reply.
+/// Extracts a field from a reply. Fails if the status is not success or the field is missing.
 fn successful<T>(
     server: SocketAddr,
     reply: &Reply,
@@ -568,7 +568,7 @@ fn successful<T>(
     }
 }
 
-/// Adds bytes to an object: as text if they are, else in hex under another name.
+/// Adds bytes to a JSON object: as `name` if they are UTF-8, and otherwise hex-encoded as `name_hex`.
 fn with_bytes(mut object: Value, name: &str, bytes: &[u8]) -> Value {
     let (name, text) = match std::str::from_utf8(bytes) {
         Ok(text) => (name.to_owned(), text.to_owned()),
@@ -595,7 +595,7 @@ fn print_json(object: &Value) -> Result<(), Failure> {
     print(&[json_shown(&object.to_string()).as_bytes(), b"\n"])
 }
 
-/// Writes to standard output. A reader that has gone away wants no more, which is no failure.
+/// Writes to standard output, ignoring a closed pipe.
 fn print(parts: &[&[u8]]) -> Result<(), Failure> {
     match deliver(parts) {
         Err(Failure::ClosedPipe) => Ok(()),

@@ -9,7 +9,7 @@ use crate::report::{Failure, Report};
 
 /// The environment variable of `--site`.
 pub const VARIABLE: &str = "VIOLET_SITE";
-/// The servers of each site that are probed. One may be down.
+/// How many servers of each site are probed; more than one, because one may be down.
 const PROBES_PER_SITE: usize = 2;
 
 /// The servers of the site that the user has named, if any.

@@ -1,8 +1,8 @@
 //! `violet-client top`: the whole cluster as a table, refreshed every second.
 //!
-//! On a terminal it fills the screen, and gives it back however it ends. A thread asks the members, so that a silent one does not
-//! keep the keys waiting. Everywhere else it prints plain text, or objects, one after the other: a log stays readable, and a
-//! program can read it.
+//! On a terminal it runs full-screen and restores the terminal on exit. A separate thread polls the members, so that an
+//! unresponsive one does not delay keyboard input. Otherwise it prints one plain table or JSON object per poll, for logs
+//! and scripts.
 
 #[cfg(all(unix, feature = "screen"))]
 mod screen;
@@ -28,7 +28,7 @@ pub struct TopArguments {
     once: bool,
 }
 
-/// Shows the cluster until somebody ends it. The first look is over, at this moment.
+/// Shows the cluster until interrupted, or once with `--once`. `first` is the result of the poll started at `looked_at`.
 pub fn show(
     mut client: Client,
     mut watcher: Watcher,
@@ -45,7 +45,7 @@ pub fn show(
     {
         return screen::run(screen, client, watcher, first);
     }
-    // A rate needs two looks, so the first one is not shown.
+    // Rates need two polls, so the first is not shown.
     drop(first);
     let mut looked_at = looked_at;
     for number in 0.. {
@@ -55,7 +55,7 @@ pub fn show(
         let health = watcher.health();
         let text = if is_json { object(&cluster, health) } else { plain(&cluster, health, 0 < number) };
         match io::stdout().lock().write_all(text.as_bytes()) {
-            // Its reader has seen enough.
+            // The reader has closed the pipe.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
             Err(error) => return Err(Failure::Usage(format!("cannot write to standard output: {error}"))),
             Ok(()) if arguments.once => break,
@@ -65,7 +65,7 @@ pub fn show(
     Ok(())
 }
 
-/// Waits until the next look is due.
+/// Sleeps until the next poll is due.
 fn wait_since(looked_at: Instant) {
     thread::sleep(EVERY.saturating_sub(looked_at.elapsed()));
 }

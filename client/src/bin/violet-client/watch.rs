@@ -56,12 +56,12 @@ pub struct FollowArguments {
     key_file: KeyFile,
 }
 
-/// A key as people read it; one that is no text in hex.
+/// Formats a hex-encoded key as text if it is printable, and otherwise as `0x` and hex.
 fn shown(hex: &Value) -> String {
     let hex = hex.as_str().unwrap_or_default();
     let digits = |place| u8::from_str_radix(hex.get(place..place + 2).unwrap_or_default(), 16).ok();
     let mut bytes: Vec<u8> = (0..hex.len()).step_by(2).filter_map(digits).collect();
-    // The raw format fills keys up.
+    // The raw format pads keys with zeros.
     let length = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(length);
     match String::from_utf8(bytes) {
@@ -70,13 +70,13 @@ fn shown(hex: &Value) -> String {
     }
 }
 
-/// Prints a line; whether somebody still reads it.
+/// Prints a line. Returns false if the pipe is closed.
 fn say(line: &str) -> Result<bool, Failure> {
     let mut out = io::stdout().lock();
     is_read(writeln!(out, "{}", violet_cli_support::text::json_shown(line)).and_then(|()| out.flush()))
 }
 
-/// A reader that has gone away wants no more, which is no failure. A full disk is one: what is in the file is not all.
+/// Maps a closed pipe to `Ok(false)`. Any other write error, such as a full disk, fails because the output is incomplete.
 fn is_read(written: io::Result<()>) -> Result<bool, Failure> {
     match written {
         Ok(()) => Ok(true),
@@ -160,7 +160,7 @@ fn slow_line(member: SocketAddr, slow: &Value, is_json: bool) -> String {
     format!("{took:8.1} ms  {what:8} {}  {member}: {how}", shown(&slow["key"]))
 }
 
-/// Prints what becomes of the requests for a key, in the order of the members' clocks.
+/// Prints a trace of the requests for a key, ordered by the members' timestamps.
 pub fn follow(
     client: &mut Client,
     list: &str,

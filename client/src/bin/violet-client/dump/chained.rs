@@ -41,7 +41,7 @@ struct Batch<'a> {
 struct State {
     /// The last answer of a head.
     receipt: Option<Receipt>,
-    /// A head has stored it, though perhaps in a chain that ended.
+    /// Whether a head has stored the record, possibly in an epoch that has since ended.
     was_stored: bool,
     outcome: Option<Outcome>,
 }
@@ -75,7 +75,7 @@ impl Batch<'_> {
             let window = by_head.entry(chain.head).or_default();
             match state.receipt {
                 Some(Receipt { outcome, position: Some((epoch, sequence)) }) if epoch == chain.epoch => {
-                    // The next head finds a record that has survived the end of its epoch.
+                    // If this load's write survived an epoch change, the new head reports it as unchanged.
                     let is_own = state.was_stored && outcome == Outcome::Unchanged;
                     let outcome = if is_own { Outcome::Stored } else { outcome };
                     // Only the ends of the chain are known here.

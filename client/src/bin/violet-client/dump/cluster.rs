@@ -32,9 +32,10 @@ const SKIP_MAX: Duration = Duration::from_secs(15);
 
 /// A running cluster. Lock order: `placement`, then `client`.
 pub struct Cluster<'a> {
-    /// It runs with `consistency=strict`, so its [chains](Self::chains) hold the data, and not the placement's replicas.
+    /// Whether the cluster runs with `consistency=strict`. Its [chains](Self::chains) then hold the data, and not the
+    /// placement's replicas.
     pub is_strict: bool,
-    /// It runs with `when-full=evict`.
+    /// Whether the cluster runs with `when-full=evict`.
     pub is_cache: bool,
     holders: Mutex<Holders>,
     placement: Mutex<(Arc<Placement>, Instant)>,
@@ -133,7 +134,8 @@ impl<'a> Cluster<'a> {
         lock(&self.holders)
     }
 
-    /// Forgets what it knows of the nodes' processes. One without a data directory also restarts in record format 1.
+    /// Drops the tracked processes, the connections and the cached record format. A node without a data directory
+    /// restarts in record format 1.
     pub fn start_over(&mut self) {
         (self.holders, self.pools, self.accepts_items) = Default::default();
     }

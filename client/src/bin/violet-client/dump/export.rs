@@ -154,7 +154,8 @@ impl<'a> Group<'a> {
         copies.require(&self.unread)
     }
 
-    /// A partition is done if its chain was the same before and after the read.
+    /// Reads each partition from its chain's tail. A partition is done if its chain was the same before and after the
+    /// read.
     fn read_tails(&mut self, cluster: &Cluster<'_>, placement: &Placement) -> io::Result<()> {
         let (before, mut by_tail) = (cluster.chains(placement, &self.unread), RangesByNode::new());
         for &partition in &self.unread {

@@ -13,12 +13,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// With `SPREAD_NANOS`, this orders any two keys whose ages differ by 0.05%.
 const MANTISSA_BITS: u32 = 20;
-/// Records of one age get this many times: several for each of the 32 steps in which a cache evicts.
+/// Records of equal age are spread over this many timestamps: several for each of the 32 steps in which a cache evicts.
 const SPREAD_NANOS: u64 = 256;
 /// The length of the window, about 47 ms.
 pub const WINDOW_NANOS: u64 = compress(u64::MAX) + 1;
 const _: () = assert!(WINDOW_NANOS < AHEAD_NANOS_MAX);
-/// Expiry adds up to 2^32 to a version's writer, and an edited line adds its number.
+/// The largest offset added to a version's writer: expiry adds up to 2^32, and an edited line adds its line number.
 const WRITER_ADDEND_MAX: u64 = 1 << 32;
 
 /// The time up to which some node has dropped all records; 0 if none has.

@@ -20,7 +20,7 @@ pub struct Holders {
 
 /// Nodes that have restarted or gone down.
 pub struct Interruption {
-    /// A clause that names them.
+    /// Text for a message that names the interrupted nodes.
     pub cause: String,
     pub may_have_lost_records: bool,
 }
@@ -34,7 +34,7 @@ impl Holders {
         self.copies_min = Some(self.copies_min.map_or(copies, |known| known.min(copies)));
     }
 
-    /// Compares with the processes that have confirmed their logs at the end.
+    /// Finds the nodes that restarted or went down. `survivors` are the processes that confirmed their logs at the end.
     pub fn interruption(&self, survivors: &BTreeSet<Process>) -> Option<Interruption> {
         let copies = self.copies_min?;
         let mut nodes =

@@ -42,7 +42,7 @@ pub struct Job<'a> {
     pub missing: bool,
     pub prefix: Option<&'a str>,
     pub rate: Option<u64>,
-    /// Success means that a power cut of all nodes loses no record.
+    /// Whether to wait for fsync, so that after success a power cut of all nodes loses no record.
     pub awaits_fsync: bool,
     /// No key has two lines.
     pub has_unique_keys: bool,
@@ -127,7 +127,7 @@ pub fn run(mut cluster: Cluster<'_>, job: &Job<'_>, mut input: Input) -> Result<
     }
 }
 
-/// Reports the last pass. `floor` is that at its end.
+/// Reports the result of the last pass. `floor` is the cluster's floor at the end of that pass.
 fn conclude(pass: &Pass<'_, '_>, parsed: Result<(), BadLine>, floor: Floor) -> Result<(), Failure> {
     let Pass { job: Job { command, source: name, again, undo, .. }, tally, .. } = pass;
     if let Err(BadLine { number, reason }) = parsed {

@@ -20,7 +20,7 @@ use violet_client::{Key, Placement};
 pub struct Written {
     /// One per record.
     pub outcomes: Vec<Outcome>,
-    /// Records of which a replica was down.
+    /// The number of records with a replica that was down.
     pub under_replicated: u64,
 }
 
@@ -137,7 +137,7 @@ fn retry_reason(outcome: Outcome) -> Option<&'static str> {
 pub struct Held {
     pub version: Version,
     has_value: bool,
-    /// In Unix milliseconds; 0 if it does not expire.
+    /// The expiry in Unix milliseconds; 0 if there is none.
     expires_at: u64,
 }
 

@@ -29,7 +29,7 @@ use violet_client::{Client, Placement};
 /// How often a member is asked whether it has written its log, and for how long in one attempt.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 const PIN_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Well within the 30 s after which a node drops an unused pin.
+/// The interval between pin renewals, well within the 30 s after which a node drops an unused pin.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 /// Takes a snapshot. After a failure or Ctrl-C the directory is as it was before.

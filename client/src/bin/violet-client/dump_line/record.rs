@@ -7,17 +7,18 @@ use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, key_of};
 use violet_client::wire::{KEY_BYTES_MAX, Key, VALUE_BYTES_MAX, Value};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Nodes keep no longer sets of siblings.
+/// The length limit of an encoded sibling set. Nodes store none that is longer.
 const SET_BYTES_MAX: usize = u16::MAX as usize;
-/// In a hand-written line, an earlier expiry (March 1973) is a TTL or in seconds. Nodes can hold such an expired item.
+/// The earliest expiry (March 1973) in a line without a token; a smaller number is probably a TTL or in seconds. Dumped
+/// items are exempt, because nodes can hold such an expired item.
 const EXPIRES_AT_MIN: u64 = 100_000_000_000;
 
-/// What stands under a key.
+/// One key and its value, parsed from a dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The key under which it is stored: for a long name, its hash.
     pub key: Key,
-    /// Which write it was, if the line says so.
+    /// The version of the original write, if the line has a `written` field.
     pub written: Option<Version>,
     /// The value in its stored form.
     pub value: Vec<u8>,

@@ -1,7 +1,7 @@
-//! The table on a whole terminal: the alternate screen, a handful of escape sequences, and keys as they are pressed.
+//! The full-screen view of `top`, built on the alternate screen, a few escape sequences and raw keyboard input.
 //!
-//! [`Screen`] changes the terminal's mode and puts it back when it is dropped. Signals that end a program are caught for that; they
-//! still end it. Deliberately not here: a mouse, and drawing only what has changed. A table has some kilobytes.
+//! [`Screen`] puts the terminal in raw mode and restores it on drop. Termination signals are caught for that, and then
+//! re-raised. There is deliberately no mouse support or incremental redraw: a table is only a few kilobytes.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -21,27 +21,27 @@ use violet_cli_support::signals;
 use violet_client::Client;
 use violet_client::overview::{Cluster, Health, Watcher};
 
-/// The alternate screen, and no cursor; and back.
+/// Enters the alternate screen and hides the cursor. `CLOSE` undoes both.
 const OPEN: &str = "\x1b[?1049h\x1b[?25l";
 const CLOSE: &str = "\x1b[0m\x1b[?25h\x1b[?1049l";
-/// A terminal that does not tell its size has this one.
+/// The columns and rows assumed if the terminal does not report its size.
 const SIZE: (usize, usize) = (80, 24);
-/// Tenths of a second after which waiting for a key ends.
+/// The timeout of a keyboard read (`VTIME`), in tenths of a second.
 const KEY_WAIT: u8 = 1;
-/// Lines that stay when the members move: the summary and the headings.
+/// The number of top lines that do not scroll: the summary and the headings.
 const FIXED: usize = 2;
 /// Lines of recent events below the members, where there is room.
 const EVENTS_SHOWN_MAX: usize = 8;
 
-/// A terminal that is ours.
+/// The controlling terminal in raw mode. Dropping it restores the previous mode.
 pub struct Screen {
     terminal: File,
     before: Termios,
-    /// The signal that asks for the end; 0 = none.
+    /// The termination signal received; 0 if none.
     signal: Arc<AtomicUsize>,
 }
 
-/// What a person wants.
+/// A keyboard command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wish {
     End,
@@ -52,7 +52,8 @@ enum Wish {
 }
 
 impl Screen {
-    /// Takes the terminal of this process; `None` when there is none, or one that only prints.
+    /// Switches the controlling terminal to raw mode and the alternate screen; `None` if there is no terminal or it is
+    /// dumb.
     pub fn open() -> Option<Self> {
         std::env::var("TERM").ok().filter(|name| name != "dumb")?;
         let terminal = File::options().read(true).write(true).open("/dev/tty").ok()?;
@@ -139,13 +140,13 @@ pub fn run(mut screen: Screen, client: Client, watcher: Watcher, first: Cluster)
     };
     drop(screen);
     if signal != 0 {
-        // Whoever sent it is told that it did what it does.
+        // Re-raise the signal, so that the exit status shows it.
         let _ = signal_hook::low_level::emulate_default_handler(signal as i32);
     }
     Ok(())
 }
 
-/// Looks every second as long as somebody wants to know.
+/// Polls the cluster every second until the receiver is dropped.
 fn look_on(
     mut client: Client,
     mut watcher: Watcher,
@@ -164,7 +165,7 @@ fn look_on(
 
 fn wish_of(keys: &[u8]) -> Option<Wish> {
     let has = |wanted: &[u8]| keys.windows(wanted.len()).any(|part| part == wanted);
-    // Ctrl-C comes as a key in this mode.
+    // In raw mode Ctrl-C arrives as a byte instead of a signal.
     match () {
         () if has(b"q") || has(b"\x03") => Some(Wish::End),
         () if has(b"\x1b[A") || has(b"k") => Some(Wish::Move(-1)),
@@ -175,8 +176,8 @@ fn wish_of(keys: &[u8]) -> Option<Wish> {
     }
 }
 
-/// The screen as one text. Of more members than there are lines for it shows those from `at` on, which it corrects. Events
-/// have the room that members leave. Warnings stay below the members and do not scroll.
+/// Renders the screen as one string. `at` is the scroll offset of the member list, and is clamped to the valid range.
+/// Events fill the remaining rows. Warnings stay below the members and do not scroll.
 fn picture(
     (lines, warnings, events): (&[Line], &[Line], &[Line]),
     (width, height): (usize, usize),
@@ -201,7 +202,7 @@ fn picture(
         fixed.iter().chain(shown).chain(warnings).chain(events).chain([&help]).take(height).collect();
     let mut picture = "\x1b[H".to_owned();
     for (number, line) in (1..).zip(&lines) {
-        // What was there goes first: behind a line that fills the row the last character would go, too.
+        // Erase before writing: erasing after a full-width line would remove its last character.
         let is_last = number == lines.len();
         picture += if is_last { "\x1b[J" } else { "\x1b[K" };
         let style = style(line.tone, has_colours);

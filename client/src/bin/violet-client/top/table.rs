@@ -1,14 +1,14 @@
 //! The table as lines of text: one for the cluster, one of headings, one for each member.
 //!
-//! Where there is no room for all columns the least important ones go, never a line. Names come from members, so control
-//! characters in them are written out.
+//! A narrow terminal drops the least important columns, but never a row. Names come from members, so their control
+//! characters are escaped.
 
 use std::time::{Duration, SystemTime};
 
 use violet_cli_support::text::shown;
 use violet_client::overview::{Cluster, Event, Figures, Health, Level, Member, State, Voter, Warning};
 
-/// A line, and how it stands out where there are colours.
+/// A line of text and its highlighting.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Line {
     pub text: String,
@@ -19,14 +19,14 @@ pub struct Line {
 pub enum Tone {
     Plain,
     Heading,
-    /// Something goes on that will end by itself.
+    /// A warning or a transient state.
     Doubtful,
     Bad,
 }
 
 struct Column {
     heading: &'static str,
-    /// The higher, the sooner it goes.
+    /// Columns with a higher rank are dropped first on a narrow terminal.
     rank: usize,
     is_number: bool,
     cell: fn(&Member, &Health) -> String,
@@ -46,10 +46,10 @@ const COLUMNS: [Column; 8] = [
     Column { heading: "hints", rank: 5, is_number: true, cell: |member, _| figure(member, hints) },
     Column { heading: "state", rank: 1, is_number: false, cell: |member, _| state(member) },
 ];
-/// Member and state are always there, if need be cut.
+/// Columns up to this rank (member and state) are never dropped, only truncated.
 const RANK_KEPT: usize = 1;
 
-/// The whole table, no line wider than this.
+/// Renders the table in at most `width` columns.
 pub fn lines(cluster: &Cluster, health: &Health, width: usize) -> Vec<Line> {
     let rows: Vec<[String; COLUMNS.len()]> = cluster
         .members
@@ -74,7 +74,7 @@ pub fn lines(cluster: &Cluster, health: &Health, width: usize) -> Vec<Line> {
     lines
 }
 
-/// What happened last, the newest first, wrapped to this width.
+/// The recent events, newest first, wrapped to this width.
 #[cfg_attr(
     not(all(unix, feature = "screen")),
     allow(dead_code, reason = "only the full screen shows events")
@@ -159,7 +159,7 @@ fn level_tone(level: Level) -> Tone {
     }
 }
 
-/// The places of the columns for which there is room.
+/// The indices of the columns that fit into `width`.
 fn fitting(widths: &[usize; COLUMNS.len()], width: usize) -> Vec<usize> {
     let mut by_rank: Vec<usize> = (0..COLUMNS.len()).collect();
     by_rank.sort_by_key(|&place| COLUMNS[place].rank);
@@ -175,7 +175,7 @@ fn fitting(widths: &[usize; COLUMNS.len()], width: usize) -> Vec<usize> {
     chosen
 }
 
-/// What there is to say of the whole cluster, the most important part first: what finds no room is left out.
+/// The cluster's summary line, most important part first. Parts that do not fit are omitted.
 fn summary(cluster: &Cluster, health: &Health, width: usize) -> String {
     let (live, capacity) = health.total_fill_bytes(cluster);
     let parts = [
@@ -211,7 +211,7 @@ fn tone(state: State) -> Tone {
 
 fn state(member: &Member) -> String {
     match member.state_for {
-        // "For" would say that it comes back.
+        // "Left for 5 s" would suggest that the member returns.
         Some(time) if member.state == State::Left => format!("left {} ago", duration(time)),
         Some(time) => format!("{} for {}", member.state.name(), duration(time)),
         None => member.state.name().to_owned(),
@@ -261,7 +261,7 @@ fn share(part: u64, whole: u64) -> String {
     format!("{:.0} %", part as f64 * 100.0 / whole as f64)
 }
 
-/// With a comma before every three digits.
+/// Formats a number with thousands separators.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -301,7 +301,7 @@ fn wrapped(text: &str, tone: Tone, width: usize) -> Vec<Line> {
     lines
 }
 
-/// As much of a text as there is room for.
+/// Truncates text to `width` columns, with an ellipsis if it was too long.
 pub fn cut(text: &str, width: usize) -> String {
     if width_of(text) <= width {
         return text.to_owned();
@@ -326,7 +326,7 @@ fn width_of(text: &str) -> usize {
     text.chars().map(columns_of).sum()
 }
 
-/// Two for characters of East Asian scripts and for pictures; that is near enough for names.
+/// A character's approximate display width: two for East Asian scripts and emoji. That is accurate enough for names.
 fn columns_of(character: char) -> usize {
     match character {
         '\u{1100}'..='\u{115f}'

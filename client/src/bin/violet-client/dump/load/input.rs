@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, Write};
 use std::path::Path;
 
-/// A longer pipe cannot be read again.
+/// The most piped input that is buffered for another pass. Longer input cannot be read again.
 const PIPE_KEPT_BYTES_MAX: usize = 64 << 20;
 
 /// A dump.

@@ -275,7 +275,7 @@ impl<'a, 'c> Pass<'a, 'c> {
         self.tally.add_outcomes(&others)
     }
 
-    /// The heads decide which records apply, also under `--missing`.
+    /// Writes a batch to a strict cluster. The chain heads decide which records apply, also under `--missing`.
     fn write_to_chains(&self, batch: &[Entry]) -> io::Result<()> {
         let mut pending: Vec<_> = batch.iter().map(|entry| (entry, entry.version)).collect();
         while !pending.is_empty() {

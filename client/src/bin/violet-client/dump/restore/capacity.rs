@@ -23,7 +23,7 @@ use violet_client::{Key, Placement};
 /// A member is asked about this many keys at a time.
 const LOOKUP_KEYS_MAX: usize = 4_096;
 
-/// The answers of the members that know the request.
+/// The needed and free space of each member that supports the capacity request.
 type Rooms = BTreeMap<SocketAddr, Room>;
 /// The length and timestamp of records, by partition and key.
 type Lookup = BTreeMap<(u16, Key), (usize, Option<Version>)>;

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-/// The line stays under 60 columns.
+/// The width of the bar, chosen to keep the line under 60 columns.
 const CELLS: usize = 30;
 const LINE_COLUMNS: usize = 56;
 

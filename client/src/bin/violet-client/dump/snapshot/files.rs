@@ -40,7 +40,7 @@ pub fn check_unused(directory: &Path) -> Result<(), Failure> {
 
 /// Creates a file without a name on the directory's filesystem. The system's temporary directory may be in memory.
 pub fn scratch(directory: &Path) -> io::Result<Box<dyn Scratch>> {
-    // Dropping the list removes the name.
+    // Dropping the temporary `Created` unlinks the file.
     Ok(Box::new(Created::default().file(directory.join(SCRATCH))?))
 }
 
@@ -137,7 +137,7 @@ impl Created {
 
 impl Drop for Created {
     fn drop(&mut self) {
-        // The error that led here is the one to report. What remains has no manifest, or no records.
+        // Ignore cleanup errors in favour of the original one. Any leftover lacks its manifest or its records.
         self.files.iter().rev().for_each(|path| drop(fs::remove_file(path)));
         self.directories.iter().rev().for_each(|path| drop(fs::remove_dir(path)));
     }
