@@ -1,10 +1,10 @@
-//! Programs of violet that another one starts.
+//! Starts Violet's programs as child processes.
 
 use std::ffi::OsStr;
 use std::process::Command;
 
-/// A command with a process group of its own, since the terminal's Ctrl-C is for the program that starts it, and without the
-/// caller's settings of violet, which are about another cluster.
+/// Builds a command in its own process group, so that Ctrl-C reaches only the parent. It removes the `VIOLET_*`
+/// environment variables, which describe another cluster.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     let names = std::env::vars_os().map(|(name, _)| name);

@@ -1,5 +1,4 @@
-//! What a program prints about its own command line: completions for shells, and a page for `man`. Both are made from
-//! what the parser knows, so they say what `--help` says.
+//! Generates shell completions and the man page from the clap definition, so that both match `--help`.
 
 use std::io::{self, Write as _};
 
@@ -42,7 +41,7 @@ pub enum Page {
 }
 
 impl Page {
-    /// The page about a program.
+    /// Renders this page for a program.
     #[must_use]
     pub fn about(self, mut program: Command) -> Vec<u8> {
         let mut page = Vec::new();
@@ -50,7 +49,8 @@ impl Page {
             Self::Completions { shell } => {
                 let name = program.get_name().to_owned();
                 clap_complete::generate(shell, &mut program, &name, &mut page);
-                // For bash clap spells a program's name with a hyphen in two ways, so that nothing is offered after a command.
+                // clap's bash script spells a hyphenated program name in two ways, which breaks completion after a
+                // subcommand.
                 let (one, other) = (name.replace('-', "__subcmd__"), name.replace('-', "__"));
                 String::from_utf8_lossy(&page).replace(&one, &other).into_bytes()
             }
@@ -62,7 +62,7 @@ impl Page {
     }
 }
 
-/// What the program's command `print` can print.
+/// The help text of the program's `print` subcommand.
 #[must_use]
 pub fn list(mut program: Command) -> Vec<u8> {
     program.build();
@@ -70,7 +70,7 @@ pub fn list(mut program: Command) -> Vec<u8> {
     command.map(|command| command.render_help().to_string().into_bytes()).unwrap_or_default()
 }
 
-/// Writes to standard output. It is no error when the reader has seen enough, as `head` has.
+/// Writes to standard output. A closed pipe, as with `head`, is not an error.
 ///
 /// # Errors
 /// One sentence that says why the output cannot be written: the disk is full, for example.
@@ -82,7 +82,7 @@ pub fn write_out(page: &[u8]) -> Result<(), String> {
     }
 }
 
-/// One page with all commands, because nobody knows beforehand which of many pages has what they look for.
+/// Renders one man page with all subcommands, so that readers need not guess which page to search.
 fn man(program: Command, page: &mut Vec<u8>) -> io::Result<()> {
     let mut program = program.disable_help_subcommand(true);
     program.build();
@@ -94,7 +94,7 @@ fn man(program: Command, page: &mut Vec<u8>) -> io::Result<()> {
     man.render_options_section(page)?;
     commands(&program, page)?;
     let Some(notes) = notes else { return Ok(()) };
-    // Its lines are set by hand.
+    // The notes are preformatted, so turn off line filling.
     let mut roff = Roff::default();
     roff.control("SH", ["NOTES"]).control("nf", []);
     for line in notes.lines() {
@@ -105,7 +105,7 @@ fn man(program: Command, page: &mut Vec<u8>) -> io::Result<()> {
 
 fn commands(above: &Command, page: &mut Vec<u8>) -> io::Result<()> {
     for command in above.get_subcommands().filter(|command| !command.is_hide_set()) {
-        // What every command takes stands at the top.
+        // Hide the global options, which are listed once at the top.
         let own = command.clone().mut_args(|arg| {
             let is_common = arg.is_global_set() || matches!(arg.get_action(), ArgAction::Help);
             let is_hidden = arg.is_hide_set() || is_common;

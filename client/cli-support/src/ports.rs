@@ -1,4 +1,4 @@
-//! Ports that the system lends to clients.
+//! Warns about server ports in the ephemeral port range.
 //!
 //! A client that binds no port is given one of `ip_local_port_range`. That can be the port of a node that is down: then
 //! the others' datagrams for the node reach the client, and the node cannot come back.
@@ -6,7 +6,7 @@
 use std::fs::read_to_string;
 use std::ops::RangeInclusive;
 
-/// What to tell a person about ports of servers, if any of them is lent to clients here.
+/// A warning if any of these server ports is in this host's ephemeral range and not reserved.
 #[must_use]
 pub fn notice(ports: &RangeInclusive<u16>) -> Option<String> {
     let setting = |name| read_to_string(format!("/proc/sys/net/ipv4/{name}")).unwrap_or_default();
@@ -27,7 +27,7 @@ fn notice_of(ports: &RangeInclusive<u16>, lent: &str, reserved: &str) -> Option<
     ))
 }
 
-/// `3` or `5-9`.
+/// Parses a port or a port range, such as `3` or `5-9`.
 fn range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some(first.parse().ok()?..=last.parse().ok()?)

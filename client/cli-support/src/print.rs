@@ -1,11 +1,10 @@
-//! The macros of the standard library that print, with one difference: a write that fails is ignored.
+//! Replacements for the standard print macros that ignore write errors.
 //!
-//! Those of the standard library panic when the reader has closed the pipe, as `head` does, when the terminal is gone,
-//! or when the disk is full. A lost line is the lesser harm for a node, for a program that runs nodes, and for a run
-//! whose files are still to be written. With `#[macro_use] extern crate violet_cli_support` they apply everywhere in a
-//! package.
+//! The standard macros panic on a closed pipe, a lost terminal or a full disk. Losing a line is less harmful for a node,
+//! for a program that runs nodes, and for a run that has yet to write its files. `#[macro_use] extern crate
+//! violet_cli_support` applies the replacements to a whole crate.
 
-/// As that of the standard library.
+/// Like `std::print!`, but ignores write errors.
 #[macro_export]
 macro_rules! print {
     ($($arguments:tt)*) => {{
@@ -13,13 +12,13 @@ macro_rules! print {
     }};
 }
 
-/// As that of the standard library.
+/// Like `std::println!`, but ignores write errors.
 #[macro_export]
 macro_rules! println {
     ($($arguments:tt)*) => { $crate::print!("{}\n", format_args!($($arguments)*)) };
 }
 
-/// As that of the standard library.
+/// Like `std::eprint!`, but ignores write errors.
 #[macro_export]
 macro_rules! eprint {
     ($($arguments:tt)*) => {{
@@ -27,7 +26,7 @@ macro_rules! eprint {
     }};
 }
 
-/// As that of the standard library.
+/// Like `std::eprintln!`, but ignores write errors.
 #[macro_export]
 macro_rules! eprintln {
     ($($arguments:tt)*) => { $crate::eprint!("{}\n", format_args!($($arguments)*)) };

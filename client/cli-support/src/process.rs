@@ -1,28 +1,28 @@
-//! What the kernel tells of a process, where there is `/proc`.
+//! Reads process statistics from `/proc`, where it exists.
 
 use std::path::PathBuf;
 use std::{fs, io};
 
-/// Ticks in a second; a constant of the Linux interface, whatever the kernel's own.
+/// `USER_HZ`, the unit of times in `/proc`. It does not depend on the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A process at one moment.
+/// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Status {
-    /// `R` runs, `S` sleeps, `T` is stopped, `Z` has ended and was not waited for, …
+    /// The process state: `R` running, `S` sleeping, `T` stopped, `Z` zombie, and so on.
     pub state: char,
-    /// When it was started, in ticks since the machine was. A later process of the same number has another.
+    /// The start time in ticks since boot, which distinguishes processes that reuse a PID.
     pub start_ticks: u64,
-    /// Processor time that it has used.
+    /// User plus system CPU time.
     pub processor_seconds: f64,
 }
 
 impl Status {
-    /// Of the process of that number, if there is one.
+    /// Reads the status of a process; `None` if it does not exist or cannot be read.
     #[must_use]
     pub fn of(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The program's name stands in brackets and may hold anything, brackets too; so fields count from the last one.
+        // The command name is in parentheses and may itself contain them, so count fields from the last one.
         let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
         let number = |field: usize| fields.get(field)?.parse::<u64>().ok();
         Some(Self {
@@ -32,7 +32,7 @@ impl Status {
         })
     }
 
-    /// Whether it has ended, and only its number is still taken.
+    /// Whether the process is a zombie or dead.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X')

@@ -4,7 +4,7 @@
 
 use std::io;
 
-/// What `kill` sends. It is meant for this process and no other, so no parent has it ignored to protect its children.
+/// The default signal of `kill`. It targets one process, so parents do not ignore it to shield their children.
 const SIGTERM: i32 = 15;
 
 /// The subset of `signals` that the process may catch: SIGTERM, and any that is not ignored.
@@ -28,7 +28,7 @@ pub fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T
     }
 }
 
-/// Whether a process with this status ignores a signal; where the system does not tell, none is.
+/// Whether the `SigIgn` mask in this `/proc/PID/status` text has the signal; false if there is no mask.
 fn is_ignored(signal: i32, status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

@@ -1,15 +1,15 @@
-//! Texts that people bring: as editors, spreadsheets and other systems save them.
+//! Reads user-supplied text files, and escapes untrusted text for terminals.
 //!
-//! A file is read up to a limit and one byte more, so neither a pipe without end nor the wrong file takes memory. A byte-order mark is
-//! no part of the text, and UTF-16 that has one is understood. Other bytes that are no UTF-8 are refused with their line:
-//! to guess a code page would change names in silence. Every line ends in one `\n`, whatever ends it in the file.
+//! Reading stops one byte past a limit, so an endless pipe or a wrong file cannot exhaust memory. A byte-order mark is
+//! stripped, and UTF-16 that has one is decoded. Other invalid UTF-8 is refused with its line number, because guessing a
+//! code page would silently change names. Line endings are normalized to `\n`.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether standard input was read: it has one text.
+/// Whether standard input has been consumed. It can serve only one argument.
 static WAS_INPUT_READ: AtomicBool = AtomicBool::new(false);
 
 /// Reads a file as text; `-` is standard input.
@@ -28,7 +28,7 @@ pub fn is_input(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Reads a file as it is; `-` is standard input.
+/// Reads a file's raw bytes; `-` is standard input.
 ///
 /// # Errors
 /// It cannot be read, or has more than `most` bytes.
@@ -41,12 +41,12 @@ pub fn read_bytes(path: &Path, most: usize) -> io::Result<Vec<u8>> {
         return up_to(io::stdin().lock(), most);
     }
     let file = File::open(path)?;
-    // What says at once how long it is need not be read.
+    // Reject an oversized regular file without reading it.
     let is_long = file.metadata().is_ok_and(|about| about.is_file() && about.len() > most as u64);
     if is_long { Err(too_long(most)) } else { up_to(file, most) }
 }
 
-/// All that there is, if that is no more than `most` bytes.
+/// Reads to the end, and fails if there are more than `most` bytes.
 fn up_to(source: impl Read, most: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(most as u64 + 1).read_to_end(&mut bytes)?;
@@ -57,10 +57,10 @@ fn too_long(most: usize) -> io::Error {
     io::Error::new(io::ErrorKind::FileTooLarge, format!("exceeds the size limit of {}", size(most)))
 }
 
-/// The text that these bytes are.
+/// Decodes UTF-8, or UTF-16 with a byte-order mark, and normalizes line endings.
 ///
 /// # Errors
-/// They are none: why, and in which line.
+/// If the encoding is invalid. For UTF-8 the message names the line.
 pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     let utf16 = |rest: &[u8], number: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks::<2>().0.iter().map(|pair| number(*pair)).collect();

@@ -1,5 +1,5 @@
-//! What a program says to a command line that it does not understand: one line with what is wrong and what may be meant.
-//! Help and the version go to standard output, as they were asked for.
+//! Reports command-line errors in one line, with clap's suggestion. Requested help and version text go to standard
+//! output.
 
 use std::process::ExitCode;
 
@@ -7,15 +7,15 @@ use clap::error::ErrorKind;
 
 use crate::text;
 
-/// Exit status of a program that does nothing, because it was called wrongly.
+/// The exit code for a usage error.
 pub const WRONG_USAGE: u8 = 2;
 /// The exit code for output that a closed pipe has cut short. A shell reports the same for SIGPIPE.
 pub const CLOSED_PIPE: u8 = 141;
 
-/// Ends a program that could not read its command line, or was only asked about it.
+/// Prints a clap error, or the requested help or version, and returns the exit code.
 pub fn end(program: &str, error: &clap::Error) -> ExitCode {
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        // Nobody can be told of a closed output.
+        // There is nowhere to report a failed write.
         let _ = error.print();
         return if error.use_stderr() { ExitCode::from(WRONG_USAGE) } else { ExitCode::SUCCESS };
     }
@@ -23,7 +23,7 @@ pub fn end(program: &str, error: &clap::Error) -> ExitCode {
     ExitCode::from(WRONG_USAGE)
 }
 
-/// The parser's sentence and its tip, without the drawing around them.
+/// Reduces clap's multi-line error to its message and tip.
 fn line(drawn: &str) -> String {
     let sentence = drawn.lines().map(str::trim).take_while(|line| !line.is_empty());
     let sentence = sentence.collect::<Vec<_>>().join(" ");

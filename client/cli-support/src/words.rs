@@ -1,7 +1,7 @@
-//! The word that the writer of a misspelt one meant.
+//! "Did you mean" suggestions for misspelt words.
 //!
-//! The distance is that of Damerau and Levenshtein in its simple form: letters changed, left out, put in, or
-//! swapped with their neighbour. A word that differs in more than a third of its letters is no typo but another word.
+//! It uses the restricted Damerau-Levenshtein distance: substitutions, deletions, insertions and adjacent transpositions.
+//! A word that differs in more than a third of its letters, rounded up, does not count as a typo.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ pub fn nearest<'a>(word: &str, allowed: impl IntoIterator<Item = &'a str>) -> Op
     (distance <= letters_max.div_ceil(3)).then_some(candidate)
 }
 
-/// The end of a sentence about a wrong word: the nearest right one, or all of them, each once.
+/// The end of an error message about an unknown word: a "did you mean" suggestion, or else the list of allowed words.
 pub fn instead<'a>(word: &str, allowed: impl IntoIterator<Item = &'a str>) -> String {
     let mut seen = BTreeSet::new();
     let allowed: Vec<&str> = allowed.into_iter().filter(|word| seen.insert(*word)).collect();
