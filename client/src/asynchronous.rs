@@ -26,7 +26,7 @@ pub use operations::Pages;
 
 /// The bytes of large or waiting values that the pipeline takes. Beyond that, later calls queue behind them.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// The calls that leave the queue together. Their values may exceed that limit.
+/// The most calls moved from the queue to the pipeline at once. Their values may overshoot [`BACKLOG_BYTES_MAX`].
 const TAKEN_MAX: usize = 64;
 
 /// An async client. Clones share one pipeline, whose thread exits when the last clone and future are dropped.
@@ -76,7 +76,7 @@ struct Progress {
     result: Option<Result<Output, Error>>,
 }
 
-/// A map whose keys this client counts up, so that they need no keyed hash.
+/// A map keyed by this client's own counters, which need no DoS-resistant hash.
 type NumberMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
 
 #[derive(Default)]

@@ -66,7 +66,7 @@ pub struct Client {
     servers: Vec<SocketAddr>,
     /// Other members that routing has found. They are asked after the listed servers.
     pub(crate) learned: Vec<SocketAddr>,
-    /// What requests to unlisted members carry.
+    /// The cluster tag that requests to unlisted members carry.
     tag: Option<ClusterTag>,
     /// The version of the pipeline's routes that `learned`, `tag` and `zero_hop` were copied from.
     routes_version: u64,
@@ -85,22 +85,22 @@ pub struct Client {
     ids: MessageIds,
     random: u64,
     sockets: Sockets,
-    /// Where the last request went that any server may answer.
+    /// The distinct servers contacted by the last request that any server may answer.
     pub(crate) asked: Vec<SocketAddr>,
-    /// Which members hold which key, for a client that wants to know.
+    /// The cached placement, if zero-hop routing is on.
     pub(crate) zero_hop: Option<ZeroHop>,
     /// Runs the commands and fetches the placement. Each call takes it out and returns it idle, so a panic leaves nothing half done.
     pub(crate) pipeline: Option<AssertUnwindSafe<Box<Pipeline>>>,
 }
 
-/// What came of asking several servers, one after the other.
+/// The outcome of one request that rotated through several servers.
 #[derive(Debug)]
 pub(crate) struct Told {
     /// The servers that were asked, in this order.
     pub(crate) asked: Vec<SocketAddr>,
     /// Where the reply came from.
     pub(crate) answered_by: Option<SocketAddr>,
-    /// The id that was asked with last: overload may have changed it on the way.
+    /// The ID of the last attempt. A retry after an overload reply may have changed it.
     pub(crate) id: MessageId,
     /// See [`Exchange::first_sent_at`].
     first_sent_at: Option<Duration>,
@@ -369,7 +369,7 @@ impl Client {
     fn ask_listed(&mut self, operation: Operation<'_>) -> Result<(SocketAddr, Reply), Error> {
         let (mut others, list_changes) = (self.turns(), self.list_changes);
         let first = others.remove(0);
-        // One lost datagram is no reason to trouble another.
+        // The first retry goes to the same server, because one lost datagram does not justify failover.
         let again = (!others.is_empty()).then_some(first);
         let turns = std::iter::once(first).chain(again).chain(others.iter().copied()).collect();
         let mut told = self.ask_in_turn(turns, None, operation);
@@ -380,7 +380,7 @@ impl Client {
         }
         match told.result {
             Err(Error::TimedOut { .. }) => others.sort_by_key(|server| self.asked.contains(server)),
-            // The system can send nothing to these; asking them again would only take time.
+            // Sending to the servers already tried has failed locally, so retrying them would only waste time.
             Err(Error::Io { .. }) => others.retain(|server| !self.asked.contains(server)),
             _ => others.clear(),
         }
@@ -412,7 +412,7 @@ impl Client {
         call.into_result()
     }
 
-    /// As [`Self::ask`], with another patience than the client's.
+    /// Like [`Self::ask`], with the given retry policy instead of the client's.
     pub(crate) fn ask_patiently(
         &mut self,
         server: SocketAddr,
@@ -460,7 +460,7 @@ impl Client {
         }
     }
 
-    /// The ID for a routed request. That of a read asks for a reply without IP fragments.
+    /// The ID for a routed request. A GET's ID asks for a reply without IP fragments.
     fn draw_routed_id(&mut self, operation: &Operation<'_>) -> MessageId {
         let id = self.draw_id(operation);
         match self
@@ -473,12 +473,12 @@ impl Client {
         }
     }
 
-    /// `None` if the policy is fixed.
+    /// The inputs of the adaptive retry schedule; `None` if the policy is fixed.
     pub(crate) fn pace(&self) -> Option<Pace> {
         self.options.adaptive.then(|| self.rtt.pace(self.call_limit))
     }
 
-    /// The ID for the only request in flight. That of a write acknowledges all earlier writes.
+    /// The ID for the only request in flight. A write's ID acknowledges all earlier writes.
     pub(crate) fn draw_id(&mut self, operation: &Operation<'_>) -> MessageId {
         if operation.is_write() {
             self.detect_fork();

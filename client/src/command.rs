@@ -30,27 +30,27 @@ pub enum Command<'a> {
     GetItem(&'a [u8]),
     /// Store an item.
     Set(Entry<'a>),
-    /// Store it if the key does not exist.
+    /// Store an item if the key does not exist.
     Add(Entry<'a>),
-    /// Store it if the key exists.
+    /// Store an item if the key exists.
     Replace(Entry<'a>),
-    /// Store it if the key still has a token.
+    /// Store an item if the key still has the given token (compare-and-set).
     Cas {
         /// What to store.
         entry: Entry<'a>,
-        /// From an earlier read or write.
+        /// The expected token, from an earlier read or write.
         token: u64,
     },
     /// Replace only the TTL.
     Touch {
         /// The key.
         key: &'a [u8],
-        /// `None` clears it.
+        /// The new TTL; `None` removes the expiry.
         ttl: Option<Duration>,
     },
     /// Add to a decimal number, modulo 2^64.
     Increment(Counter<'a>),
-    /// Subtract from it, down to 0.
+    /// Subtract from a decimal number, stopping at 0.
     Decrement(Counter<'a>),
     /// List one page of keys. It is not ordered with other operations.
     Scan {
@@ -83,14 +83,14 @@ pub struct Entry<'a> {
     pub ttl: Option<Duration>,
 }
 
-/// A step of a counter.
+/// The arguments of an increment or decrement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counter<'a> {
     /// 1 to 250 bytes.
     pub key: &'a [u8],
-    /// The size of the step.
+    /// The amount to add or subtract.
     pub delta: u64,
-    /// Creates a missing key with this number, without the step.
+    /// The value with which a missing key is created; `delta` is not applied to it.
     pub initial: Option<u64>,
     /// The TTL of a key that this creates.
     pub ttl: Option<Duration>,

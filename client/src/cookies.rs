@@ -18,7 +18,8 @@ use encrypting::Sessions;
 use hellos::Hellos;
 pub(crate) use refusals::{Evidence, Reaction, Refusals, Refused};
 
-/// Half the time for which a node accepts a cookie. It also ends sealing for a node that has stopped supporting it.
+/// How long the client uses a cookie: half the time for which a node accepts it. Expiry also ends sealing for a node that
+/// no longer supports it.
 const COOKIE_USED_FOR: Duration = Duration::from_secs(60);
 /// Immediate resends of one attempt: for a cookie, for a stronger key, and one for a node that restarts meanwhile.
 pub(crate) const CHALLENGES_MAX: u32 = 3;
@@ -31,7 +32,7 @@ pub struct Keys {
     pub client: Option<AccessKey>,
     /// For WIPEOUT, SHUTDOWN and Leave under `admin-commands=key`. It also passes every other access check.
     pub cluster: Option<AccessKey>,
-    /// Encrypt all requests and replies with one of them. There is no fallback to plaintext.
+    /// Encrypt all requests and replies with the client or cluster key. There is no fallback to plaintext.
     pub encrypts: bool,
 }
 
@@ -41,7 +42,7 @@ impl Keys {
         if self.encrypts && self.preferred().is_none() { Err("encryption needs a key") } else { Ok(()) }
     }
 
-    /// The weakest key.
+    /// The least privileged key available: the client key, or else the cluster key.
     pub(crate) fn preferred(&self) -> Option<&AccessKey> {
         self.of(self.preferred_kind())
     }

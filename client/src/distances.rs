@@ -17,19 +17,20 @@ const LOCAL_RTT_MAX: Duration = Duration::from_millis(10);
 const ASSUMED_RTT: Duration = Duration::from_millis(150);
 /// This many slow samples must agree to make a server far.
 const SAMPLES_MIN: usize = 3;
-/// It takes this many in a row to make a near server far.
+/// The RTT samples kept per server. It takes this many slow ones in a row to make a near server far.
 const SAMPLES_MAX: usize = 8;
 /// The shortest time between rounds of probes.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
-/// The probes in one round.
+/// The most probes in one round.
 const ROUND_PROBES_MAX: usize = 16;
 /// The interval between probes while a distance is uncertain.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between probes otherwise.
+/// The interval between probes of a server that has a settled distance or did not answer its last probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a server is remembered after it has left the list and the placement.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
-/// A gap between calls that distorts a sample, and the time to read the replies that arrived in it.
+/// A longer gap between socket reads distorts RTT samples. Replies read within this time after such a gap may have waited
+/// in the socket.
 const PAUSE: Duration = Duration::from_millis(3);
 /// The limit of [`Distances::wait_min`].
 const WAIT_MAX: Duration = Duration::from_millis(600);
@@ -40,7 +41,7 @@ const NEAR_ATTEMPTS: usize = 2;
 #[derive(Debug, Default)]
 pub(crate) struct Distances {
     paths: BTreeMap<SocketAddr, Path>,
-    /// The servers that were not about as near as the nearest in the last round.
+    /// The RTTs of the servers that the last round found clearly farther than the nearest.
     far: BTreeMap<SocketAddr, Duration>,
     /// The servers of the client's site, if it was told.
     site: Vec<SocketAddr>,
@@ -246,7 +247,7 @@ impl Samples {
         (least <= LOCAL_RTT_MAX || SAMPLES_MIN <= agreeing.count()).then_some(least)
     }
 
-    /// `None` if all are local.
+    /// The median sample; `None` if no sample exceeds [`LOCAL_RTT_MAX`].
     fn median(&self) -> Option<Duration> {
         self.0.iter().find(|&&sample| LOCAL_RTT_MAX < sample)?;
         let mut sorted = Vec::from(self.0.clone());

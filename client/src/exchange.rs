@@ -202,12 +202,12 @@ enum State {
     Sending {
         attempt: usize,
     },
-    /// It was sent, and its reply is awaited.
+    /// The attempt was sent, and its reply is awaited.
     Waiting {
         attempt: usize,
         deadline: Duration,
     },
-    /// The server is overloaded and asked for quiet.
+    /// Backing off after an overload reply.
     Pausing {
         until: Duration,
     },
@@ -404,7 +404,7 @@ impl Exchange {
         }
     }
 
-    /// The ID for a restart. A limited read stays one.
+    /// The ID for a restart after overload. A limited read keeps its limit on the reply size.
     fn next_id(&self) -> MessageId {
         let id = successor(self.id);
         let limit =
@@ -479,7 +479,7 @@ impl Exchange {
             .map(Vec::from)
     }
 
-    /// The time to wait of a reply that says "overloaded, come back": only the envelope can say it.
+    /// The backoff in milliseconds, if the reply is an overload that is not final. Only protobuf replies can specify one.
     fn overload_wait_ms(&self, response: &Response<'_>) -> Option<i32> {
         match response.status {
             Status::Overload => Backoff::wait_ms(response.overload_wait_ms, self.is_patient),

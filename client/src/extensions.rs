@@ -13,9 +13,9 @@ use crate::exchange::{Reply, RetryPolicy};
 use crate::wire::siblings::{PUT_WITH_CONTEXT_BYTES_MAX, put_with_context_bytes};
 use crate::wire::{Context, Operation, Siblings, Status, Value};
 
-/// How often a node that leaves is asked whether it is still there.
+/// The pause between probes of a leaving node.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
-/// How long a node is asked in vain before it counts as gone.
+/// How long a probe must go unanswered before the node counts as gone.
 const GONE_AFTER: Duration = Duration::from_millis(1_400);
 
 /// The concurrent values of a key.

@@ -11,8 +11,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::wire::session::{NOT_PROTOBUF, SessionId};
 use crate::wire::{MESSAGE_ID_BYTES, MessageId};
 
-/// The first byte of every protobuf request. A raw id that starts so could, with bad luck further on,
-/// be taken for an envelope, so no id starts so.
+/// The first byte of every protobuf request. [`MessageIds`] never starts an ID with it, because a raw request with such
+/// an ID could be mistaken for an envelope.
 const ENVELOPE_START: u8 = 0x0a;
 
 /// A sequence of message ids.
@@ -100,7 +100,7 @@ pub fn successor(id: MessageId) -> MessageId {
     MessageId(bytes)
 }
 
-/// One step of SplitMix64: 64 bits in, 64 scattered bits out, no two inputs alike.
+/// One step of SplitMix64, a bijective 64-bit mixing function.
 pub(crate) fn scramble(number: u64) -> u64 {
     let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -112,7 +112,8 @@ impl<'a> Prepared<'a> {
         Self { kind, arguments: named(Verb::Get, key) }
     }
 
-    /// Replaces a plain GET if the cluster has long values, for which it would cost a round trip.
+    /// Turns a plain GET into an item Get once long values have been seen, because they cost a plain GET an extra round
+    /// trip.
     #[inline(always)]
     pub(crate) fn for_long_values(self, has_long_values: bool) -> Self {
         if has_long_values && self.kind == Kind::Get { Self::long_get(self.arguments.name) } else { self }
@@ -153,7 +154,8 @@ impl<'a> Prepared<'a> {
         self.with_item(format, |command| command.encode(format, id, out));
     }
 
-    /// Lends the item command to send. Nodes do not pad a name, so this does where a plain request would be padded.
+    /// Passes the item command to `send`. In the raw format a short name is zero-padded like a plain key, because nodes
+    /// do not pad names.
     pub(crate) fn with_item<T>(self, format: Format, send: impl FnOnce(&item::Command<'_>) -> T) -> T {
         let short = Key::parse(self.arguments.name).map(|key| stored_key(format, &key));
         send(&item::Command {
@@ -162,7 +164,7 @@ impl<'a> Prepared<'a> {
         })
     }
 
-    /// Whether it is an item command that exceeds a datagram, or this limit on one.
+    /// Whether this is an item command that is too large for any datagram, or for one of `datagram_bytes`.
     #[inline]
     pub(crate) fn exceeds_datagram(&self, datagram_bytes: Option<usize>, keys: &Keys) -> bool {
         let item::Command { name, value, .. } = self.arguments;

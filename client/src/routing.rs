@@ -7,11 +7,11 @@ use std::time::Duration;
 use crate::exchange::RetryPolicy;
 use crate::placement::Placement;
 
-/// A table that is not in doubt is asked for again after this long: a member may have become alive or empty.
+/// The refresh interval of a placement that is not marked stale. A member may have become alive or empty meanwhile.
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// A table in doubt is asked for again after this long at least …
+/// The initial backoff between fetches of a stale or missing placement.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// … and after this long when asking has brought nothing new for a while.
+/// The longest backoff between fetches. The backoff doubles while fetches fail or return an unchanged placement.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A silent member is asked last for this long.
 const SILENT_FOR: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ pub struct ZeroHop {
     asked_at: Option<Duration>,
     is_doubted: bool,
     pause: Duration,
-    /// Members that have not answered, and until when that counts.
+    /// The members that timed out, and until when each is tried last.
     silent_until: BTreeMap<SocketAddr, Duration>,
 }
 
@@ -80,7 +80,7 @@ impl ZeroHop {
         self.is_doubted = true;
     }
 
-    /// Whether a request has cast doubt on the placement since the last call.
+    /// Returns whether the placement is marked stale, and clears the mark.
     pub(crate) fn take_doubt(&mut self) -> bool {
         std::mem::take(&mut self.is_doubted)
     }
@@ -91,7 +91,7 @@ impl ZeroHop {
     }
 
     fn note_asked(&mut self, now: Duration, is_news: bool) {
-        // The first answer is news in any case; what follows it shows whether the doubts are good for anything.
+        // Back off while fetches bring nothing new. The first placement always counts as new.
         self.pause = if is_news { PAUSE_MIN } else { (self.pause * 2).min(PAUSE_MAX) };
         self.asked_at = Some(now);
     }
@@ -107,7 +107,7 @@ impl ZeroHop {
             replicas.rotate_left(first);
         }
         let member = |number: &u16| placement.members()[usize::from(*number)];
-        // Stable: among those in reach the order stays.
+        // The sort is stable, so reachable replicas keep their order.
         replicas
             .sort_by_key(|number| !member(number).is_alive || self.is_silent(now, member(number).address));
         let mut targets = Vec::with_capacity(replicas.len());
@@ -134,7 +134,7 @@ impl ZeroHop {
 
     /// Records a finished request: the members contacted, in order, and the one that replied.
     pub fn on_end(&mut self, now: Duration, asked: &[SocketAddr], answered_by: Option<SocketAddr>) {
-        // The last one asked has had no time to be silent when another has answered.
+        // If there was a reply, the last member asked has not timed out.
         let silent = if answered_by.is_some() { asked.len().saturating_sub(1) } else { asked.len() };
         self.silent_until.retain(|_, until| now < *until);
         for member in asked[..silent].iter().filter(|member| Some(**member) != answered_by) {

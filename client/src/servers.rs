@@ -23,7 +23,7 @@ use violet_cli_support::text;
 
 /// The port used when a server file specifies none.
 pub const DEFAULT_PORT: u16 = 4410;
-/// Longest file: thousands of servers with long names.
+/// The size limit of a server file, enough for thousands of servers with long names.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
 /// One address of an entry in a server list.
@@ -169,7 +169,7 @@ fn parse(given: &str, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
     parse_inline(given, look_up)
 }
 
-/// Refuses a list of which something is unknown.
+/// Returns the servers, or fails if any host did not resolve.
 fn all(found: Found) -> Result<Vec<Server>, ServersError> {
     found.unknown.into_iter().next().map_or(Ok(found.servers), Err)
 }
@@ -269,14 +269,14 @@ impl Parsed {
         Found { servers: servers_of(&self.hosts), unknown: self.unknown }
     }
 
-    /// Refuses a list of which everything is unknown.
+    /// Returns the result of the lookups, or fails if no host resolved.
     fn some(self) -> Result<Found, ServersError> {
         let mut found = self.found();
         if found.servers.is_empty() { Err(found.unknown.remove(0)) } else { Ok(found) }
     }
 }
 
-/// An entry or what is wrong with it, the place where it stands, and its text.
+/// A parsed entry or its error, its file and line number if any, and its text.
 type Line<'a> = (Result<Host, String>, Option<(String, usize)>, &'a str);
 type LookUp<'a> = &'a dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>>;
 

@@ -8,23 +8,23 @@ use crate::exchange::RetryPolicy;
 
 /// The floor of a measured timeout. A busy host delays replies by tens of milliseconds.
 const FIRST_WAIT_MIN: Duration = Duration::from_millis(100);
-/// Its ceiling, and that of a sample.
+/// The ceiling of the first attempt's timeout, and of each RTT sample.
 const FIRST_WAIT_MAX: Duration = Duration::from_millis(600);
-/// The floor under any deadline.
+/// The shortest timeout, however short the deadline is.
 const WAIT_MIN: Duration = Duration::from_millis(10);
 /// The attempts that fit a deadline: two for each of three nodes, and two to spare.
 const ATTEMPTS_PER_DEADLINE: u32 = 8;
-/// On a slow path fewer fit, but still enough to reach the third node.
+/// The fewest attempts per deadline on a slow path, still enough to reach a third node.
 const ATTEMPTS_PER_DEADLINE_MIN: u32 = 5;
 
-/// A reply that follows a retry within this part of the whole wait answers the retry.
+/// A reply is attributed to the last retry if it follows it by less than the total elapsed time divided by this.
 const PROMPT_DIVISOR: u32 = 8;
 /// The samples in an [`RttFloor`].
 const FLOOR_SAMPLES: usize = 4;
 /// The limit of an [`RttFloor`].
 const FLOOR_MAX: Duration = Duration::from_millis(1_200);
 
-/// The least of the recent RTTs that are certain. A retry before that time cannot know of a loss.
+/// The minimum of the recent unambiguous RTT samples. An earlier retry is pointless, because no reply is due yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RttFloor(Option<[Duration; FLOOR_SAMPLES]>);
 

@@ -21,7 +21,7 @@ use crate::routing::page_policy;
 use crate::wire::Operation;
 use crate::wire::placement::Page;
 
-/// Pages that are asked of one server: more than twice those of the largest table.
+/// The most page requests in one fetch: more than twice the number of full pages in the largest table.
 const PAGES_MAX: usize = 768;
 
 impl Client {
@@ -77,7 +77,8 @@ impl Client {
         self.asked.clear();
         self.note_asked(&told.asked);
         if matches!(told.result, Err(Error::TimedOut { .. })) && self.options.failover {
-            // As every client it tries once more, with the same id, elsewhere first.
+            // As without zero-hop routing, run the retry schedule once more with the same ID, starting with untried
+            // servers.
             self.note_told(&told);
             if self.list_changes != list_changes {
                 targets = self.turns();

@@ -29,11 +29,11 @@ const RECEIVE_WAIT_MIN: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(super) struct Call {
     servers: Vec<SocketAddr>,
-    /// Datagrams since `servers` last changed.
+    /// The number of attempts since `servers` last changed.
     pub(super) sent: usize,
-    /// Where the datagrams before that went.
+    /// The destinations of the attempts before `servers` last changed.
     asked_earlier: Vec<SocketAddr>,
-    /// Any server may answer, so it moves to new addresses of the list.
+    /// Whether the call may move to new addresses of the server list, because any server can answer it.
     pub(super) follows_list: bool,
     /// The addresses in `servers` that the user has not listed.
     unlisted: Vec<SocketAddr>,
@@ -44,14 +44,14 @@ pub(super) struct Call {
     pub(super) answered_by: Option<SocketAddr>,
     /// When the first datagram went out.
     begun: Option<Instant>,
-    /// How long the answer took from then on.
+    /// The time from the first datagram to the reply.
     pub(super) took: Option<Duration>,
     last_sent_at: Duration,
     /// See [`answers_retry`].
     pub(super) is_retry_answered: bool,
     /// Why nothing more can be sent.
     failure: Option<io::Error>,
-    /// Why the last attempt reached no server. The next one may, so this ends nothing.
+    /// The send error of the last attempt. It does not end the call, because the next attempt may succeed.
     unsent: Option<io::Error>,
 }
 
@@ -106,7 +106,7 @@ impl Call {
         true
     }
 
-    /// The server that was asked last; before that, the one that is asked first.
+    /// The server of the last attempt, or the first server if nothing has been sent.
     pub(super) fn server(&self) -> SocketAddr {
         self.servers[self.sent.saturating_sub(1) % self.servers.len()]
     }
@@ -162,7 +162,7 @@ impl Call {
         }
     }
 
-    /// Sends to the server whose turn it is. Those that the system cannot reach lose theirs.
+    /// Sends to the next server in rotation, skipping those for which the send fails.
     fn send(&mut self, now: Duration, sender: &mut Sender<'_>) {
         self.begun.get_or_insert_with(Instant::now);
         self.last_sent_at = now;
@@ -170,7 +170,7 @@ impl Call {
             self.sent += 1;
             match self.send_to(now, self.server(), sender) {
                 Ok(_) => return self.unsent = None,
-                // A datagram that the system could not take now is as good as lost; the retries see to it.
+                // Treat a transient send error as packet loss, which retries repair.
                 Err(error) if is_transient(&error) => return self.unsent = None,
                 Err(error) if is_too_large(&error) => {
                     return self.failure = Some(too_large(self.exchange.datagram().len()));
@@ -220,7 +220,7 @@ impl Call {
         reaction != Reaction::Fail
     }
 
-    /// Takes a datagram; whether it is the answer.
+    /// Handles a datagram. Returns whether it is the reply to this call.
     fn on_datagram(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) -> bool {
         let is_answer = self.exchange.on_datagram(now, bytes) == Verdict::Accepted;
         if is_answer {
@@ -294,7 +294,7 @@ pub(super) struct Sockets {
     pub(super) deadline: Option<Duration>,
     /// The client's list, if it has host names.
     pub(super) list: Option<ServerList>,
-    /// The attempts, one after the other, since a call was answered.
+    /// The number of consecutive attempts without any reply.
     silent_attempts: u32,
     ipv4: Option<UdpSocket>,
     ipv6: Option<UdpSocket>,
@@ -333,7 +333,7 @@ impl Sockets {
         }
     }
 
-    /// An error has the same effect as no reply.
+    /// Sends a probe. Send errors are ignored, and look like a missing reply.
     pub(super) fn send_probe(&mut self, server: SocketAddr, datagram: &[u8]) {
         if let Some(socket) = if server.is_ipv4() { &self.ipv4 } else { &self.ipv6 } {
             let _ = Sender { socket, cookies: &mut self.cookies }.send(

@@ -11,7 +11,7 @@ use crate::wire::{self, Operation, Request};
 
 /// How long [`Client::nearest_of`] waits for the first reply.
 const RACE_WAIT: Duration = Duration::from_millis(300);
-/// How long it then waits for the others.
+/// How long [`Client::nearest_of`] waits for further replies after the first.
 const RACE_GRACE: Duration = Duration::from_millis(3);
 
 impl Client {

@@ -87,7 +87,7 @@ impl Client {
                 asked.len() == 1,
             );
         }
-        // The last one may have forwarded the request to the node that replied.
+        // Do not suspect the last server asked: it may have forwarded the request to the node that replied.
         let silent = asked
             .into_iter()
             .rev()

@@ -24,7 +24,7 @@ impl Progress {
         Some(Command::ScanWithReport { prefix: &self.prefix, cursor: self.cursor.as_ref()? })
     }
 
-    /// Takes the output of that command, and returns its keys. An error leaves the cursor unchanged.
+    /// Takes the output of [`Self::next_command`], and returns its keys. An error leaves the cursor unchanged.
     pub(crate) fn advance(&mut self, output: Output) -> Result<Vec<Vec<u8>>, ItemError> {
         let page = output.into_page();
         self.lacks_report |= page.report.is_none();

@@ -19,7 +19,7 @@ struct Session {
     requests: Cipher,
     opened_at: Duration,
     counter: u32,
-    /// The process that opened it. A forked child would repeat its nonces.
+    /// The PID that opened the session. A forked child would reuse its nonces.
     process: u32,
 }
 
@@ -35,7 +35,7 @@ struct Replies {
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     current: BTreeMap<SocketAddr, Session>,
-    /// At most two per node.
+    /// The reply ciphers by session, at most two per node.
     replies: BTreeMap<SessionId, Replies>,
     /// The nodes that could not decrypt a request under the cluster key. The next hello names that key, so that the node
     /// can say that it is wrong.

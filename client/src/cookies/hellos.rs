@@ -57,8 +57,8 @@ impl Hellos {
         !self.awaited.is_empty()
     }
 
-    /// If a datagram answers a hello, returns the same answer for its request. That of an open node becomes a challenge
-    /// without a cookie, so that the request is sent at once.
+    /// If a datagram answers a hello, rewrites it as the answer to the request that the hello replaced. The answer of a
+    /// node without access control becomes a challenge without a cookie, so that the request is sent at once.
     pub(super) fn translate<'a>(
         &mut self,
         now: Duration,

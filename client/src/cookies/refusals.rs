@@ -46,13 +46,13 @@ pub(crate) enum Reaction {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Refusals {
     challenges: u32,
-    /// The request itself has left, and not only hellos.
+    /// Whether the request itself has been sent, and not only hellos.
     has_left: bool,
-    /// Its last copy has not been refused.
+    /// Whether the last copy of the request is outstanding: sent, and not known to be refused.
     is_out: bool,
     /// An earlier copy was never refused.
     was_unanswered: bool,
-    /// It was resent to confirm a refusal.
+    /// Whether the request was resent to confirm an unauthenticated refusal.
     is_confirming: bool,
 }
 
@@ -68,7 +68,7 @@ impl Refusals {
         Self { challenges: 0, ..self }
     }
 
-    /// `attempts` counts those that the retry schedule has started.
+    /// Decides how to react to a refusal. `attempts` is the number of attempts that the retry schedule has started.
     pub(crate) fn react(&mut self, refused: Refused, is_write: bool, attempts: u32) -> Reaction {
         // A key is read-only on all nodes, so an unanswered copy was refused too.
         let may_have_executed = self.was_unanswered && refused.refusal != Refusal::ReadOnly;

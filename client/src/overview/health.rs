@@ -17,7 +17,7 @@ use super::mode::Mode;
 use super::traffic::Traffic;
 use super::{Cluster, Member, State, Strict};
 
-/// Characters kept of a version, which comes from the network.
+/// The most characters kept of a member's version string, which is untrusted input.
 const VERSION_CHARS_MAX: usize = 32;
 /// The most characters kept of a reported impairment, or of the reason why a member is not ready.
 const IMPAIRMENT_CHARS_MAX: usize = 200;

@@ -22,19 +22,19 @@ pub use strict::{Backups, Strict, Voter};
 pub use traffic::Traffic;
 pub use watcher::{Watcher, ask};
 
-/// Counts that are older say nothing about the load of now.
+/// The longest interval between two polls from which a rate is computed. Older counts do not reflect the current load.
 const RATE_AGE_MAX: Duration = Duration::from_secs(10);
-/// Last events that a look has.
+/// The most events in the result of one poll; the newest are kept.
 const EVENTS_MAX: usize = 50;
 /// The most events that are taken from one member, which is more than a node reports.
 const EVENTS_EACH_MAX: usize = 50;
-/// Members that say the same within this time speak of one event.
+/// Events with the same text from different members within this time are merged into one.
 const TOGETHER_MS: u64 = 10_000;
-/// Most characters of an event that are shown, because a program that is no node may tell any number.
+/// The most characters kept of an event's name or text, which is untrusted input.
 const EVENT_CHARS_MAX: usize = 500;
-/// The last moment that every program can write: the end of the year 9999.
+/// The latest accepted event time: the end of the year 9999, beyond which date formatters may fail.
 const UNIX_MS_MAX: u64 = 253_402_300_799_999;
-/// Characters of a site's name that are shown: the most that a node takes. Other programs may claim any name.
+/// The most characters kept of a site name. Nodes allow no more, but other servers may report anything.
 const SITE_CHARS_MAX: usize = 32;
 
 /// An entry in a node's membership list.
@@ -204,7 +204,7 @@ pub struct Sheet {
 struct Seen {
     site: String,
     heard_at: Option<Duration>,
-    /// Requests that it had counted, and when.
+    /// The time of the member's last statistics, and its request count then.
     requests: Option<(Duration, u64)>,
 }
 
@@ -224,7 +224,7 @@ impl Sheet {
             .into_iter()
             .map(|(listed, answer)| {
                 let after = answer.as_ref().and_then(|answer| answer.after);
-                // What is no JSON still shows that somebody is there.
+                // A reply that is not JSON still shows that the member is alive.
                 (listed, after, answer.map(|answer| serde_json::from_str(&answer.stats).unwrap_or_default()))
             })
             .collect();
@@ -310,7 +310,7 @@ impl Sheet {
     }
 }
 
-/// For how long members are down, as those say that are there: the longest time of each.
+/// How long each member has been down: the maximum over the reports of the members that answered.
 fn down_for<'a>(answers: impl Iterator<Item = &'a Value>) -> BTreeMap<SocketAddr, Duration> {
     let mut all = BTreeMap::new();
     for one in answers.filter_map(|stats| stats["down"].as_array()).flatten() {
@@ -323,7 +323,7 @@ fn down_for<'a>(answers: impl Iterator<Item = &'a Value>) -> BTreeMap<SocketAddr
     all
 }
 
-/// What a member says that has happened. What is no event is left out.
+/// Parses the events in a member's statistics, skipping malformed entries.
 fn events_of(member: SocketAddr, stats: &Value) -> impl Iterator<Item = Event> {
     let event = move |one: &Value| {
         let text = |name: &str| Some(one[name].as_str()?.chars().take(EVENT_CHARS_MAX).collect::<String>());
@@ -334,7 +334,7 @@ fn events_of(member: SocketAddr, stats: &Value) -> impl Iterator<Item = Event> {
     stats["events"].as_array().into_iter().flatten().take(EVENTS_EACH_MAX).filter_map(event)
 }
 
-/// The newest events first. What several members say at about the same time is one event: all of them tell of a death.
+/// Merges events that several members report at about the same time, such as a node failure, and sorts them newest first.
 fn merged(mut told: Vec<Event>) -> Vec<Event> {
     told.sort_by_key(|event| (event.unix_ms, event.member));
     let mut last: BTreeMap<String, usize> = BTreeMap::new();
@@ -369,7 +369,7 @@ fn figures(stats: &Value) -> Option<Figures> {
     })
 }
 
-/// What clients asked it for. Questions like those of this module are left out.
+/// A member's total of GET, PUT and REMOVE requests, which excludes monitoring requests.
 fn requests(stats: &Value) -> u64 {
     let counted = |name: &str| stats["counters"][name].as_u64().unwrap_or(0);
     ["requests_get", "requests_put", "requests_remove"]
@@ -378,7 +378,8 @@ fn requests(stats: &Value) -> u64 {
         .fold(0, |sum, count| sum.saturating_add(*count))
 }
 
-/// `None` when the member has begun to count anew.
+/// The rate per second between two (time, count) samples; `None` if the counter was reset, or the interval is zero or too
+/// long.
 fn rate((then, before): (Duration, u64), (now, counted): (Duration, u64)) -> Option<f64> {
     let apart = now.checked_sub(then).filter(|apart| !apart.is_zero() && *apart <= RATE_AGE_MAX)?;
     Some(counted.checked_sub(before)? as f64 / apart.as_secs_f64())
@@ -484,7 +485,7 @@ impl Event {
 impl Member {
     fn to_json(&self) -> Value {
         let has_left = self.state == State::Left;
-        // Programs that look for members that are gone know one name for that.
+        // Report a member that has left as "down", so that scripts need only one state for absent members.
         let state = if has_left { State::Down } else { self.state };
         let mut member = json!({
             "address": self.address.to_string(),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::members::MemberId;
 
-/// Voters kept of one report, which comes from the network. A register has fewer.
+/// The most voters kept of one report, which is untrusted input. A real register has fewer.
 const VOTERS_MAX: usize = 16;
 /// The most characters kept of the reported text that names a missing segment.
 const MISSING_CHARS_MAX: usize = 400;
@@ -27,11 +27,11 @@ pub struct Strict {
     pub leader: Option<MemberId>,
     /// The voters.
     pub voters: Vec<Voter>,
-    /// Whether one of several sites has a majority of them.
+    /// Whether there are several sites and one of them has a majority of the voters.
     pub site_has_voter_majority: bool,
-    /// Partitions that cannot be read or written through it.
+    /// Partitions that cannot be read or written through this member.
     pub unavailable: u64,
-    /// Other partitions that take no writes.
+    /// Partitions that serve reads but no writes.
     pub read_only: u64,
     /// The unavailable partitions that need a recovery.
     pub lost: u64,
@@ -55,11 +55,11 @@ pub struct Backups {
     pub recovering: u64,
     /// Partitions whose log is incomplete.
     pub blocked: u64,
-    /// What the first such log lacks.
+    /// What the log of the first blocked partition lacks.
     pub missing: Option<String>,
     /// The segments that this member's running replay has finished.
     pub replayed: u64,
-    /// All segments of that replay.
+    /// The total number of segments in this member's running replay.
     pub to_replay: u64,
 }
 

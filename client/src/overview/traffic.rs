@@ -42,7 +42,8 @@ type Buckets = [u64; BUCKETS_MAX];
 /// The counts that are subtracted between polls and summed over members.
 #[derive(Clone, Debug, PartialEq)]
 struct Counts {
-    /// The time of reads in the node that received them. For a node without the others, that of all requests.
+    /// Read latency in the node that received the request. For an older node with a single histogram, it covers all
+    /// requests.
     received: Buckets,
     remote_reads: Buckets,
     commits: Buckets,

@@ -11,9 +11,9 @@ use super::{Answer, Cluster, Health, Listed, Sheet};
 use crate::blocking::{Client, Error, Polled, succeed};
 use crate::wire::Operation;
 
-/// Members that are asked for the list at once.
+/// The most servers that are asked for the membership list at once.
 const TELLERS_MAX: usize = 3;
-/// Members that are asked at all: several times as many as a cluster has.
+/// The most entries parsed from a membership list: several times the size of any real cluster.
 const MEMBERS_MAX: usize = 2_000;
 
 /// Polls a cluster repeatedly.
@@ -23,7 +23,7 @@ pub struct Watcher {
     sheet: Sheet,
     /// The last list, and who gave it.
     list: Option<(SocketAddr, Vec<Listed>)>,
-    /// Members that answered last time.
+    /// The members to ask for the next list: the source of the last list, then others that answered the last poll.
     tellers: Vec<SocketAddr>,
 }
 
@@ -68,7 +68,7 @@ impl Watcher {
             .collect();
         let answering = told.iter().filter(|(_, answer)| answer.is_some()).map(|(member, _)| member.address);
         self.tellers = answering.filter(|address| *address != seen_by).take(TELLERS_MAX - 1).collect();
-        // The list stays that of one member as long as that is there: in a network that is split others have another.
+        // Prefer the same source while it answers, because lists differ across a network partition.
         self.tellers.insert(0, seen_by);
         self.list = Some((seen_by, members));
         self.sheet.add(now, seen_by, told)
@@ -89,7 +89,7 @@ impl Watcher {
             answered.rev().max_by_key(|(_, list)| alive(list).len()).filter(|(_, list)| !list.is_empty());
         let cluster = match largest {
             Some((seen_by, members)) => self.poll(client, seen_by, members),
-            // This has the client's own patience, and its error says why.
+            // `look` uses the client's own retry policy, and returns an error that gives the cause.
             None => return self.look(client),
         };
         let members = self.list.as_ref().map_or(&[][..], |(_, members)| members);
@@ -139,8 +139,9 @@ fn alive(members: &[Listed]) -> BTreeSet<SocketAddr> {
     members.iter().filter(|member| member.is_alive).map(|member| member.address).collect()
 }
 
-/// The servers whose own list shares no live member with this one, which also holds behind NAT, and the silent ones that are no
-/// members. A host name may have an address in a family that the cluster does not use, and that does not count.
+/// The listed servers outside this cluster, and whether each answered. A server that answered is outside if its list
+/// shares no live member with `members`, a test that works behind NAT. A silent server is outside if it is not a member,
+/// unless no server of its address family answered: a host name may have an address in an unused family.
 fn outsiders(members: &[Listed], lists: &[(SocketAddr, Option<Vec<Listed>>)]) -> Vec<(SocketAddr, bool)> {
     let live = alive(members);
     let is_outside = |server: &SocketAddr, list: &Option<Vec<Listed>>| match list {
@@ -157,7 +158,7 @@ fn outsiders(members: &[Listed], lists: &[(SocketAddr, Option<Vec<Listed>>)]) ->
         .collect()
 }
 
-/// Reads a list of members, an `address state` a line, with `left` behind those that have left as planned.
+/// Parses a membership list: one `address state` per line, followed by `left` for a decommissioned member.
 fn listed(text: &str) -> Vec<Listed> {
     let member = |line: &str| {
         let mut words = line.split(' ');

@@ -39,7 +39,7 @@ pub enum ItemError {
     NotActivated,
     /// This server does not know item commands.
     Unsupported(SocketAddr),
-    /// The request failed as any other can.
+    /// A failure that any request can have, such as a timeout.
     Request(Error),
     /// The value is longer than the nodes store in their mode.
     ValueLimit {

@@ -47,7 +47,7 @@ pub const COMMAND: u32 = 0x29;
 pub const REQUESTS_MAX: usize = 64;
 /// The maximum length of the value field in a batch request or reply.
 pub const BYTES_MAX: usize = 59_000;
-/// Before each datagram of a request.
+/// The length prefix of each datagram in a batch.
 pub(crate) const LENGTH_BYTES: usize = 2;
 /// The most that a batch datagram adds to its value field (the raw header), plus the shortest [`pad`].
 pub(crate) const OVERHEAD_BYTES_MAX: usize = 51 + PAD_HEAD_BYTES;
@@ -209,7 +209,7 @@ pub fn value_of(format: Format, datagram: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Iterates over the requests in such a value.
+/// Iterates over the requests in a batch's value field.
 ///
 /// # Errors
 /// As for [`requests`].
@@ -224,7 +224,7 @@ pub fn requests_in(value: &[u8]) -> Result<impl Iterator<Item = &[u8]> + Clone, 
     if is_whole { Ok(all) } else { Err(Status::Malformed) }
 }
 
-/// Datagrams with their lengths before them; ends where there is no whole one.
+/// An iterator over length-prefixed datagrams. It stops at the first truncated one.
 #[derive(Clone, Debug)]
 struct Datagrams<'a> {
     rest: &'a [u8],

@@ -32,7 +32,7 @@ const PREFIX_BYTES: usize = START_BYTES + 1 + 8 + size_of::<Cookie>();
 const REQUEST_HEADER_BYTES: usize = PREFIX_BYTES + 8;
 const REPLY_HEADER_BYTES: usize = START_BYTES + 1 + 4;
 const REPLY_KIND: u8 = 5;
-/// The hello of a sealing client has the code of its [`Proof`](super::access::Proof), which is this far below that of its kind.
+/// A sealing client's hello carries its [`Proof`](super::access::Proof) code, which is the [`KeyKind`] code minus this.
 const SEALING_OFFSET: u8 = 2;
 const RESET_CODE: u8 = Refusal::EncryptionRequired as u8;
 
@@ -72,7 +72,7 @@ impl KeyKind {
 pub struct Hello {
     /// The kind of the client's key.
     pub kind: KeyKind,
-    /// It lets the node report a wrong key at once.
+    /// The key's fingerprint, which lets the node report a wrong key at once.
     pub key: KeyId,
 }
 
@@ -158,7 +158,7 @@ impl Prefix {
         key.secret().derive(&[b"request", &self.0])
     }
 
-    /// The key of its replies.
+    /// The key of the session's replies.
     #[must_use]
     pub fn reply_key(&self, key: &AccessKey) -> [u8; 32] {
         key.secret().derive(&[b"reply", &self.0])
@@ -242,7 +242,7 @@ pub struct EncryptedRequest<'a> {
 }
 
 impl<'a> EncryptedRequest<'a> {
-    /// Whether a datagram starts like one.
+    /// Whether a datagram starts like an encrypted request.
     #[must_use]
     #[inline]
     pub fn claims(datagram: &[u8]) -> bool {

@@ -26,7 +26,7 @@ pub const NOT_ACTIVATED: Status = Status::Other(0x41);
 const HEAD_BYTES: usize = 39;
 /// The option that makes `initial` valid. The kind of the expiry is in the two bits above it.
 const CREATES: u8 = 1;
-/// The offset of the length field in a raw request, and of the code in a raw reply.
+/// The offset of the length field in a raw request.
 const RAW_LENGTH_AT: usize = MESSAGE_ID_BYTES + 1 + KEY_BYTES_MAX;
 
 /// What a command does. One that needs an item answers [`Status::NoSuchKey`] without it.
@@ -38,13 +38,13 @@ pub enum Verb {
     Get,
     /// Stores the value.
     Set,
-    /// Stores it if there is no item.
+    /// Stores the value if there is no item.
     Add,
-    /// Stores it if there is one.
+    /// Stores the value if the item exists.
     Replace,
-    /// Adds it to the end of the item's value.
+    /// Appends the value to the item's value.
     Append,
-    /// Adds it to the start.
+    /// Prepends the value to the item's value.
     Prepend,
     /// Deletes the item.
     Remove,
@@ -52,7 +52,7 @@ pub enum Verb {
     Touch,
     /// Adds `delta` to a decimal number, modulo 2^64, and returns the result.
     Increment,
-    /// Subtracts it, down to 0.
+    /// Subtracts `delta` from a decimal number, stopping at 0.
     Decrement,
     /// A write with options of memcached's meta protocol. Only members send it.
     #[doc(hidden)]
@@ -89,14 +89,14 @@ impl Verb {
 /// When an item expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
-    /// It does not.
+    /// The item does not expire.
     #[default]
     Never,
     /// This many milliseconds after the command executes.
     AfterMs(u64),
     /// At this Unix time in milliseconds.
     AtMs(u64),
-    /// When the item that it replaces would have.
+    /// The item keeps the expiry of the item that it replaces.
     Keep,
 }
 
@@ -115,7 +115,7 @@ pub struct Command<'a> {
     pub token: u64,
     /// The step of a counter.
     pub delta: u64,
-    /// Lets a counter create a missing item with this number, and appending with its value.
+    /// If set, a missing item is created: by a counter with this number, and by an append with the command's value.
     pub initial: Option<u64>,
 }
 

@@ -295,8 +295,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The operation of a command number that needs no key; `None` for those that have one, or something else in its
-    /// place.
+    /// The operation for a command that ignores the key field; `None` for commands that have a key or an offset there.
     fn without_key(command: u32) -> Option<Self> {
         Some(match command {
             1..=3
@@ -510,7 +509,7 @@ fn decode_of_any_length(datagram: &[u8], accept: Accept) -> Result<Request<'_>, 
     raw::decode_request(datagram)
 }
 
-/// Tells the sender of a doubtful SHUTDOWN, WIPEOUT or Leave that it was not understood.
+/// Rejects a raw SHUTDOWN, WIPEOUT or Leave that may be a corrupted envelope, as malformed.
 fn refused_destruction(datagram: &[u8]) -> Rejected {
     match datagram.first_chunk() {
         Some(id) => Rejected::Answer { format: Format::Raw, id: MessageId(*id), status: Status::Malformed },

@@ -33,7 +33,7 @@ pub const TABLE_MEMBERS_MAX: usize = 4_096;
 pub const TABLE_REPLICAS_MAX: usize = 16;
 /// The base-2 logarithm of the maximum partition count.
 pub const TABLE_PARTITIONS_LOG2_MAX: u8 = 16;
-/// The only way to write a table so far.
+/// The table's format version; the only one so far.
 const TABLE_FORMAT: u8 = 1;
 /// The hash of keys: XXH3, 64 bits, no seed.
 const HASH_XXH3: u8 = 1;
@@ -156,7 +156,7 @@ pub fn encode_page(
     let end = table_bytes.min(at + PAGE_BYTES_MAX - PAGE_HEAD_BYTES);
     let members_at = TABLE_HEAD_BYTES;
     let indices_at = members_at + usize::from(shape.members) * MEMBER_BYTES;
-    // Piece by piece; the first and the last may be cut.
+    // Append entry by entry. The page boundaries may cut the first and the last.
     let mut push = |start: usize, piece: &[u8], at: &mut usize| {
         let stop = (start + piece.len()).min(end);
         out.extend_from_slice(&piece[*at - start..stop - start]);
@@ -195,7 +195,7 @@ fn member_of(bytes: &[u8; MEMBER_BYTES]) -> Result<TableMember, Status> {
     let &[low, high, state] = rest else { return Err(Status::Malformed) };
     let ip = Ipv6Addr::from(*ip).to_canonical();
     let port = u16::from_le_bytes([low, high]);
-    // Where no single process can be, nothing must be sent.
+    // Reject addresses that cannot belong to a single process, so that no request is sent there.
     let is_nobody =
         ip.is_unspecified() || ip.is_multicast() || ip == std::net::Ipv4Addr::BROADCAST || port == 0;
     if is_nobody || 1 < state {
@@ -244,7 +244,7 @@ impl Table {
     }
 }
 
-/// Reads the offset from the place of a key: four bytes, and zeros behind them.
+/// Reads the offset from the key field: four bytes, followed only by zeros.
 pub(super) fn offset_of(key: &[u8]) -> Result<u32, Status> {
     let (offset, rest) = key.split_first_chunk().ok_or(Status::Malformed)?;
     if rest.iter().any(|byte| *byte != 0) {

@@ -31,7 +31,7 @@ const WIRE_GROUP: u64 = 3;
 const WIRE_GROUP_END: u64 = 4;
 const WIRE_FIXED32: u64 = 5;
 const VARINT_BYTES_MAX: usize = 10;
-/// Groups inside groups; protobuf libraries allow as many.
+/// The nesting limit for groups, the same as in protobuf libraries.
 const GROUPS_DEEP_MAX: usize = 100;
 /// Tags are a field number from 1 to 2^29 - 1 and three bits of wire type. Anything else is no message.
 const FIELD_TAGS: std::ops::RangeInclusive<u64> = 1 << 3..=u32::MAX as u64;
@@ -70,7 +70,7 @@ impl<'a> Envelope<'a> {
         has_payload.then_some(envelope)
     }
 
-    /// As every protobuf library writes it: the three fields in their order and nothing else.
+    /// The fast path for the encoding that protobuf libraries produce: exactly the three fields, in order.
     #[inline(always)]
     fn parse_usual(datagram: &'a [u8]) -> Option<Self> {
         let rest = datagram.strip_prefix(&[(1 << 3 | WIRE_BYTES) as u8, MESSAGE_ID_BYTES as u8])?;
@@ -195,7 +195,7 @@ pub fn encode_request(request: &Request<'_>, out: &mut Vec<u8>) {
     encode_envelope(&request.id, operation_bytes(operation), out, |out| push_operation(operation, out));
 }
 
-/// Appends a request whose command has a value of this length and no key.
+/// Appends a request with an optional key (empty for none) and a value of length `bytes`, which `value` writes.
 pub(super) fn encode_with_value(
     request: &Request<'_>,
     key: &[u8],
@@ -310,7 +310,7 @@ pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     });
 }
 
-/// Appends a success whose value, of this length and version 0, `value` appends.
+/// Appends a success response with version 0 and a value of length `bytes`, which `value` writes.
 #[inline]
 pub(super) fn encode_success_with(
     id: &MessageId,
@@ -403,7 +403,7 @@ enum Field<'a> {
     Varint(u64),
     Fixed64(u64),
     Bytes(&'a [u8]),
-    /// Of a type that no field of the course has.
+    /// A wire type that the course protocol does not use.
     Other,
 }
 
@@ -450,7 +450,7 @@ impl<'a> Fields<'a> {
         self.varint().filter(|tag| FIELD_TAGS.contains(tag))
     }
 
-    /// What stands behind a tag, inside so many groups.
+    /// Reads the field that follows `tag`. `groups` is the current nesting depth.
     #[inline(always)]
     fn field(&mut self, tag: u64, groups: usize) -> Option<Field<'a>> {
         Some(match tag & 7 {
@@ -542,7 +542,7 @@ fn varint_bytes(number: u64) -> usize {
     if number < 0x80 { 1 } else { number.ilog2() as usize / 7 + 1 }
 }
 
-/// Bytes of a number and its tag, which takes one for all fields of the course.
+/// The encoded size of a varint field. All tags of the course protocol take one byte.
 fn number_bytes(number: u64) -> usize {
     1 + varint_bytes(number)
 }
@@ -551,7 +551,7 @@ fn i32_bytes(number: i32) -> usize {
     number_bytes(i64::from(number) as u64)
 }
 
-/// Bytes of a field of this many bytes, with tag and length.
+/// The encoded size of a length-delimited field, including its tag and length.
 fn bytes_bytes(length: usize) -> usize {
     1 + varint_bytes(length as u64) + length
 }

@@ -135,7 +135,7 @@ impl<'a> Page<'a> {
 }
 
 impl Report {
-    /// Whether a request asks for one.
+    /// Whether a request asks for a report.
     #[must_use]
     pub fn is_requested(format: Format, datagram: &[u8]) -> bool {
         let key = match format {

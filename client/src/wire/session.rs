@@ -10,7 +10,7 @@
 
 use super::MessageId;
 
-/// As the start of an IPv4 address, which course IDs begin with, this is in a reserved range.
+/// The prefix of a session ID. Course IDs start with an IPv4 address, and as such this lies in a reserved range.
 const MAGIC: u128 = 0xf5_5653;
 const SESSION_MASK: u64 = (1 << 56) - 1;
 /// Clients should set these bits in [`SessionId::session`]. They form an invalid protobuf wire type, so a raw

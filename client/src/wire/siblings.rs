@@ -133,8 +133,8 @@ impl<'a> Siblings<'a> {
     }
 }
 
-/// Appends the value field of a PutWithContext. Its length is not tested here, as with a PUT, so that a
-/// test client can ask too much; see [`put_with_context_bytes`].
+/// Appends the value field of a PutWithContext. As with a PUT, its length is not checked here, so that a test client can
+/// send oversized requests; see [`put_with_context_bytes`].
 pub(super) fn push_with_context(context: &Context<'_>, value: &[u8], out: &mut Vec<u8>) {
     context.push(out);
     out.extend_from_slice(value);

@@ -60,7 +60,7 @@ pub struct Greeting {
     pub status: Status,
     /// The longest value that the node stores.
     pub value_bytes_max: u32,
-    /// Random.
+    /// A random value that ties the MACs and encryption keys to this stream.
     pub nonce: Nonce,
 }
 
@@ -95,7 +95,7 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// For the stream that was greeted with this nonce.
+    /// Creates the signer for the stream whose greeting had this nonce.
     #[must_use]
     pub fn new(key: AccessKey, nonce: Nonce) -> Self {
         Self { key, nonce, requests: 0 }

@@ -60,11 +60,11 @@ impl Access {
         self.keys.iter().filter(|key| key.role == role).map(|key| key.id.as_str()).collect()
     }
 
-    /// The settings that keep strangers out, and whether it has each; `None` if one does not apply.
+    /// The settings that restrict access, and whether this member has each; `None` if a setting does not apply.
     fn locks(&self) -> [(&'static str, Option<bool>); 4] {
         let differs = |name: &str, open: &str| self.settings.get(name).map(|value| value != open);
         let has_key = !self.ids("client").is_empty();
-        // A client key keeps strangers out without these.
+        // With a client key, `allow-clients` and `admin-commands` are not needed to keep strangers out.
         let unless_keyed = |lock: Option<bool>| lock.filter(|_| !has_key);
         [
             ("client-key-file", Some(has_key)),
@@ -158,7 +158,7 @@ impl Health {
         notes
     }
 
-    /// Each key of a role, the members that accept it, and how often they have.
+    /// Describes each key of a role: its request count and the members that accept it.
     fn describe_keys(&self, role: &str) -> String {
         let mut uses = BTreeMap::<&str, u64>::new();
         for key in self.accesses().flat_map(|access| &access.keys).filter(|key| key.role == role) {

@@ -10,9 +10,10 @@ use crate::overview::{Level, State, Strict, Voter};
 
 /// A member whose live data exceeds this share of its capacity raises a warning, as in the alert rules.
 const FILL_SHARE_MAX: f64 = 0.85;
-/// A node allocates in chunks of this size, and its last one may not fit. On a tiny node, that is more than the rest of the share.
+/// A node allocates memory in chunks of this size. If the last chunk does not fit, a very small node is full below
+/// [`FILL_SHARE_MAX`].
 const CHUNK_BYTES: u64 = 2 << 20;
-/// Members that one warning names. The rest are counted.
+/// The most members that one warning names. The rest are only counted.
 const MEMBERS_NAMED_MAX: usize = 3;
 
 /// A current condition that needs an operator's attention.
@@ -146,7 +147,7 @@ impl Health {
             (
                 "unavailable",
                 "unavailable partitions on",
-                // The remedy for lost ones is another.
+                // Stay quiet if all unavailable partitions are lost, because those have their own rule and remedy.
                 counted(|it| if it.lost < it.unavailable { it.unavailable } else { 0 }),
                 "Start the members that are down, or repair the network.",
             ),
@@ -167,7 +168,7 @@ impl Health {
 
     /// Traffic between members that does not get through in time.
     fn link_faults(&self) -> [Rule; 2] {
-        /// A burst fills a link for less than this, and a failover delays a write for less than that.
+        /// The thresholds exceed the time for which a burst saturates a link (3 s) and a failover delays a write (10 s).
         const SATURATED_MS_MIN: u64 = 3_000;
         const UNCONFIRMED_MS_MIN: u64 = 10_000;
         let lasting = |link: Option<(std::net::SocketAddr, u64)>, millis_min| {

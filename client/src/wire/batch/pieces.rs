@@ -15,11 +15,11 @@ use std::ops::Range;
 
 /// The key field of a batch that accepts pieces. Older servers ignore it.
 pub const KEY: &[u8] = b"pieces";
-/// The offset of that field in the raw format.
+/// The offset of the key field in a raw request.
 pub(super) const RAW_KEY_AT: usize = MESSAGE_ID_BYTES + 1;
 /// The start of a [`limited_read_id`].
 const READ_MAGIC: [u8; SPLIT_MAGIC.len()] = *b"\xf5VRead";
-/// Added to the place of a piece.
+/// Added to an entry's request index (`place`) to mark it as a piece.
 const IS_PIECE: usize = 0x80;
 const HEADER_BYTES: usize = 8;
 /// Up to one part in this many of a datagram may be padding.
@@ -125,7 +125,7 @@ struct Partial {
     request: Option<u32>,
     checksum: u32,
     bytes: Vec<u8>,
-    /// Sorted by start. Those of different attempts may overlap.
+    /// The byte ranges received, sorted by start. Ranges from different attempts may overlap.
     received: Vec<Range<usize>>,
 }
 
