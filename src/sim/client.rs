@@ -1,4 +1,4 @@
-//! Clients: the real retry logic of the client library, driven by scripts or by habit.
+//! Simulated clients: the real retry logic of the client library, driven by scripts or by a random workload.
 //!
 //! Each logical client has its own address and one request in progress. Retries are the exchange's;
 //! beside them a client may send *late retries*: the same bytes from another port to another front end, up
@@ -38,24 +38,24 @@ pub struct ClientDatagram {
     pub bytes: Vec<u8>,
 }
 
-/// What a client does on its own. Chances are per million requests.
+/// A client's random workload. Probabilities are in parts per million.
 #[derive(Clone, Debug)]
 pub struct Habits {
-    /// It asks nothing new after this.
+    /// The client starts no request from this time on.
     pub until: Instant,
-    /// It pauses for up to this between requests.
+    /// The longest think time between requests.
     pub think: Duration,
     /// The keys that all clients use.
     pub keys: Vec<usize>,
-    /// PUTs.
+    /// The probability that a request for a shared key is a PUT.
     pub put: u32,
-    /// REMOVEs; the rest is GETs.
+    /// The probability that a shared-key request other than a PUT is a REMOVE. The rest are GETs.
     pub remove: u32,
-    /// Late retries of a request.
+    /// The probability of each further late retry of a request.
     pub late_retry: u32,
-    /// PUTs of a key of its own, which is then read.
+    /// The probability of a PUT to a new private key, which is then read back.
     pub unique: u32,
-    /// Rounds of wipe-outs over all nodes.
+    /// The probability of a round of wipeouts, on all nodes or on one.
     pub wipe: u32,
     /// Longest value.
     pub value_bytes_max: usize,
@@ -64,11 +64,11 @@ pub struct Habits {
 /// How a client behaves on the wire.
 #[derive(Clone, Debug)]
 pub struct ClientProfile {
-    /// Its layout.
+    /// The wire format of its requests.
     pub format: Format,
     /// It takes replies only from the node it asked.
     pub needs_front_end: bool,
-    /// When it asks again.
+    /// Its timeouts and retries.
     pub policy: RetryPolicy,
 }
 
@@ -176,7 +176,7 @@ impl Client {
         self
     }
 
-    /// Whether it waits for nothing.
+    /// Whether it has no request in progress and no late retry pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.running.is_none() && self.late_retries.is_empty()
@@ -229,7 +229,7 @@ impl Client {
         MessageId(bytes)
     }
 
-    /// Takes its turn: sends what is due, ends what is over, starts something new.
+    /// Runs the client: sends due datagrams, records a finished request, and starts the next one.
     pub fn act(
         &mut self,
         now: Instant,
@@ -259,7 +259,7 @@ impl Client {
         }
     }
 
-    /// The moment of its next turn, if that is not planned already.
+    /// Schedules the client's next wake-up and returns its time. `None` if no new wake-up is needed.
     pub fn plan_wake(&mut self, now: Instant) -> Option<Instant> {
         if self.next_at == Instant::FAR || (now < self.wakes_at && self.wakes_at <= self.next_at) {
             return None;
@@ -351,7 +351,7 @@ impl Client {
         }
     }
 
-    /// A node's datagram reached one of its ports; `true` when it is to take its turn.
+    /// Handles a datagram from a node. Returns `true` if it answers the current request, so that the client must run.
     pub fn on_datagram(
         &mut self,
         now: Instant,
@@ -384,7 +384,7 @@ impl Client {
         is_answer
     }
 
-    /// All answers to one mutation must say the same.
+    /// Records a conflict in the history if two final replies to one mutation differ in status.
     fn compare(&mut self, node: usize, bytes: &[u8], history: &mut History) {
         const PUT: u32 = 1;
         const GET: u32 = 2;
@@ -437,7 +437,7 @@ impl Client {
         }
     }
 
-    /// Follows its habits; returns when it wants its next turn.
+    /// Starts the next request of the random workload if it is due. Returns when the client must run next.
     fn start_something(&mut self, now: Instant, history: &mut History, hosts: &[Host]) -> Instant {
         let Some(habits) = &self.habits else { return Instant::FAR };
         if habits.until <= now {
@@ -517,7 +517,7 @@ fn pick(rng: &mut Rng, hosts: &[Host]) -> usize {
     if hosts[node].is_foreign { 0 } else { node }
 }
 
-/// A key that both layouts write alike: as long as the raw one.
+/// Pads `name` with zeros to the length of a raw key, so that it is the same key in both wire formats.
 ///
 /// # Panics
 /// When the name is too long for a key.

@@ -14,14 +14,14 @@ use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
 use violet_link::Rng;
 
-/// Something that is done to the world.
+/// A fault or an operator action that is applied to the simulated world.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// SIGSTOP.
     Pause(usize),
     /// SIGCONT.
     Resume(usize),
-    /// A machine goes on whose clock stood still meanwhile.
+    /// Resumes a paused machine whose clock was frozen during the pause.
     ResumeUnaware(usize),
     /// The process dies.
     Crash(usize),
@@ -29,48 +29,48 @@ pub enum Fault {
     Stop(usize),
     /// These machines lose power at the same moment.
     CutPower(Vec<usize>),
-    /// Each task on the disk takes up to so much longer.
+    /// Each disk operation of the node takes up to this much longer.
     SlowDisk(usize, Duration),
     /// Each later process takes this long to replay its log.
     SlowReplay(usize, Duration),
-    /// Log replay stops making progress, or continues.
+    /// Log replay stalls (`true`) or continues.
     StallReplay(usize, bool),
-    /// The disk has no room for more, or has again.
+    /// The node's disk becomes full (`true`), or has free space again.
     FullDisk(usize, bool),
     /// The disk hangs, turns read-only, or works again.
     SetDisk(usize, DiskState),
     /// Reads of values from the disk have these faults.
     BadReads(usize, ReadFaults),
-    /// The cluster is told, by this node, to have so many replicas.
+    /// Changes the cluster's replica count through a node: (node, new count).
     Replicas(usize, u8),
-    /// The disk dies, and the process with it; or a bit of it is flipped.
+    /// The process dies, and its disk is lost (`true`) or has one bit flipped (`false`).
     LoseDisk(usize, bool),
-    /// One of its segment files is damaged, by these dice, whether or not it runs.
+    /// Corrupts a segment file of a node, whether or not it runs: (node, random seed).
     RotSegment(usize, u64),
-    /// A new process.
+    /// Starts a process on the node, unless it has one or has left the cluster.
     Start(usize),
     /// A machine without a process gets a new address, or exchanges it with another one without a process.
     Move(usize, usize),
-    /// Its threads lose their core now and then, for up to this long.
+    /// The node's threads get random CPU stalls of up to this duration.
     Starve(usize, Duration),
-    /// Each datagram keeps its thread for up to so much longer.
+    /// Each datagram costs the node up to this much extra CPU time.
     Burden(usize, Duration),
-    /// Cuts between the two groups, in both directions or one.
+    /// Cuts the links from the first group to the second, and also the reverse links if `true`.
     Split(Vec<usize>, Vec<usize>, bool),
-    /// Joins what was cut.
+    /// Heals all network partitions.
     Heal,
     /// Datagrams with more payload bytes than this are dropped from the first group to the second.
     DropAbove(usize, Vec<usize>, Vec<usize>),
     /// Size-dependent loss ends.
     PassAllSizes,
-    /// A machine without a process becomes a member, a process leaves or dies: what is possible then, by
-    /// these dice.
+    /// A membership change: a node joins, leaves or crashes. This random seed chooses among the changes that are
+    /// possible at that time.
     Change(u64),
     /// A crash, pause or partition at one of the next layout changes of a strict cluster.
     Ambush(strict::Ambush),
 }
 
-/// How often each kind was done.
+/// The number of injected faults of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Pauses.
@@ -94,7 +94,7 @@ pub struct Tally {
 }
 
 impl Fault {
-    /// Does it; returns what follows from it, and after what time.
+    /// Injects the fault. Returns follow-up faults, each with its delay.
     pub fn strike(&self, world: &mut World, tally: &mut Tally) -> Vec<(Duration, Fault)> {
         match self {
             Self::Pause(node) => {
@@ -172,8 +172,8 @@ impl Fault {
     }
 }
 
-/// Whether a node runs and stays. A process that joins by the name of one that is leaving, or has found no other
-/// itself, may never hear of the rest, and is a cluster of its own.
+/// Whether a node is a running member that is not leaving, and so is a safe seed. A process whose seed is leaving or
+/// has not joined yet may never discover the other members, and would form its own cluster.
 fn is_staying(host: &Host) -> bool {
     host.state == State::Up
         && !host.is_leaving()
@@ -181,8 +181,8 @@ fn is_staying(host: &Host) -> bool {
         && host.strict_status().is_none_or(|status| 0 < status.epoch)
 }
 
-/// Starts a process on a machine: with the list that it has, if a node on it is there, or else with the name of one
-/// that is.
+/// Starts a process on a machine. It keeps its seed list if that names a running member, and otherwise joins through
+/// a running member, if there is one.
 /// A strict directory whose ID another node has taken is emptied.
 pub fn revive(world: &mut World, node: usize) {
     let said = world.hosts[node].news.len();
@@ -193,7 +193,7 @@ pub fn revive(world: &mut World, node: usize) {
     }
 }
 
-/// A part of the message with which such a directory is refused.
+/// Part of the error message that rejects a strict data directory whose ID another node has taken.
 pub const DISPLACED: &str = "a strict directory keeps its ID";
 
 fn start_with_seeds(world: &mut World, node: usize) {
@@ -212,7 +212,7 @@ fn start_with_seeds(world: &mut World, node: usize) {
     }
 }
 
-/// Fewer nodes than this, those that are leaving not counted, are not reduced further.
+/// A membership change removes a node only if at least this many are running and not leaving.
 const LIVING_MIN: usize = 4;
 
 fn change(world: &mut World, rng: &mut Rng, tally: &mut Tally) -> Vec<(Duration, Fault)> {
@@ -351,7 +351,7 @@ pub fn plan(
 
 type Faults = Vec<(Instant, Fault)>;
 
-/// Nodes are away for long, one at a time or several at once, stopped or dead or isolated.
+/// Plans long outages of one node at a time or several at once, by pause, crash or network partition.
 fn plan_absences(nodes: usize, plan: &mut Faults, (from, until): (Instant, Instant), rng: &mut Rng) {
     let longest = until.since(from) / 4 + Duration::from_secs(rng.below(20));
     match rng.below(4) {
@@ -390,7 +390,7 @@ fn plan_changes(plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng)
     }
 }
 
-/// Some nodes are away more often, some never.
+/// Plans repeated pauses of one node, or crashes and restarts if `crash` is set. Some nodes are spared at random.
 fn plan_one_node(
     node: usize,
     plan: &mut Faults,
@@ -426,7 +426,7 @@ fn plan_starving(nodes: usize, plan: &mut Faults, from: Instant, until: Instant,
     plan.push((at, Fault::Starve(node, by)));
 }
 
-/// All nodes have much to do, some more than others, and it changes.
+/// Plans extra CPU time per datagram on every node, redrawn every one to five seconds.
 fn plan_burdens(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
     let most = Duration::from_millis(2 + rng.below(20));
     for node in 0..nodes {
@@ -481,7 +481,7 @@ fn plan_bad_disks(nodes: usize, plan: &mut Faults, from: Instant, until: Instant
     ]);
 }
 
-/// All caches are emptied often, and each disk has each kind of bad read or not.
+/// Plans frequent emptying of every cache, and a random mix of slow, failed and misdirected reads for each disk.
 fn plan_bad_reads(nodes: usize, plan: &mut Faults, from: Instant, rng: &mut Rng) {
     for node in 0..nodes {
         let faults = ReadFaults {
@@ -506,7 +506,7 @@ fn plan_slow_replays(nodes: usize, plan: &mut Faults, from: Instant, until: Inst
     plan.extend([(at, Fault::StallReplay(node, true)), (end, Fault::StallReplay(node, false))]);
 }
 
-/// All machines lose power at once, or some, or one, or a process is killed. Each comes back when it likes.
+/// Plans power cuts or crashes of one, some or all machines at once. Each restarts after its own random delay.
 fn plan_power_cuts(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
     const ALL: u32 = 400_000;
     const SOME: u32 = 500_000;
@@ -535,7 +535,7 @@ fn plan_power_cuts(nodes: usize, plan: &mut Faults, from: Instant, until: Instan
     }
 }
 
-/// One node goes before all others, and is back long before them: what it has is old. Returns when all are back.
+/// One node crashes before the others lose power, and restarts long before them with stale data. Returns the end time.
 fn plan_early_return(nodes: usize, plan: &mut Faults, at: Instant, rng: &mut Rng) -> Instant {
     let early = rng.index(nodes);
     let cut_at = at + rng.time(Duration::from_millis(100), Duration::from_secs(12));
@@ -552,7 +552,7 @@ fn plan_early_return(nodes: usize, plan: &mut Faults, at: Instant, rng: &mut Rng
     last + rng.time(Duration::ZERO, Duration::from_secs(5))
 }
 
-/// One node after the other ends, and starts again as another release. Now and then the number of replicas changes.
+/// Plans restarts of one node at a time, each possibly into another release, and occasional replica count changes.
 fn plan_upgrades(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
     let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(2));
     while at < until {
@@ -568,7 +568,7 @@ fn plan_upgrades(nodes: usize, plan: &mut Faults, from: Instant, until: Instant,
     }
 }
 
-/// One node at a time, or several at once.
+/// Plans crashes and restarts, either of one node at a time or overlapping.
 fn plan_crashes(nodes: usize, plan: &mut Faults, from: Instant, until: Instant, rng: &mut Rng) {
     const AT_ONCE: u32 = 400_000;
     if rng.chance(AT_ONCE) {

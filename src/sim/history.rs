@@ -16,30 +16,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use violet_client::{Key, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A process that was stopped serves again after this long: it hears what it missed first.
+/// The time that a resumed process is given to catch up on missed writes before it counts as available.
 const BACK_AFTER: Duration = Duration::from_millis(500);
 
-/// All members know a new one after this long.
+/// The time within which all members learn of a new member.
 const KNOWN_AFTER: Duration = Duration::from_millis(500);
 /// A fallback replica has handed off its records this long after a replica has restarted.
 const HANDED_OFF_WITHIN: Duration = Duration::from_secs(3);
 
-/// A place in [`History::ops`].
+/// An index into [`History::ops`].
 pub type OpId = usize;
 
-/// What was asked.
+/// The operation that a client requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Keep these bytes; no two PUTs of a random run have the same.
+    /// Stores a value. Within a random run, every PUT has a distinct value.
     Put {
         /// The value.
         value: Vec<u8>,
-        /// The client's number beside it.
+        /// The client-supplied version that is stored with the value.
         version: i32,
     },
-    /// Look it up.
+    /// Reads the key.
     Get,
-    /// Remove it.
+    /// Deletes the key.
     Remove,
     /// One node forgets everything; a round of these covers all nodes.
     Wipe {
@@ -48,10 +48,10 @@ pub enum Action {
     },
 }
 
-/// What was answered.
+/// The result that a client observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// Nothing, so far or for ever.
+    /// No result: the request is still pending, or the client gave up.
     Nothing,
     /// Success of a mutation.
     Done,
@@ -116,7 +116,7 @@ pub struct Op {
 }
 
 impl Op {
-    /// Whether it was lost before then.
+    /// Whether this write had lost all its copies by `moment`.
     #[must_use]
     pub fn is_lost_by(&self, moment: Instant) -> bool {
         self.lost_at.is_some_and(|at| at <= moment)
@@ -193,11 +193,11 @@ pub struct History {
     pub watched: BTreeMap<Key, BTreeSet<u64>>,
     /// The faults that happened.
     pub faults: FaultLog,
-    /// When machines lost power for the last time.
+    /// The time of the latest power cut.
     pub power_cut_at: Instant,
     /// Acknowledged writes that were lost when a node left as planned.
     pub lost_by_leaving: Vec<OpId>,
-    /// Acknowledged writes that went with a process although they had to be on its disk.
+    /// Acknowledged writes that were lost with a process although they should have been durable on its disk.
     pub lost_from_disks: Vec<OpId>,
     values: BTreeMap<u64, OpId>,
     requests: BTreeMap<RequestKey, OpId>,
@@ -208,7 +208,7 @@ pub struct History {
 }
 
 impl History {
-    /// The number of a key; a new one is added.
+    /// Returns the index of a key in `keys`, adding the key if it is new.
     pub fn key(&mut self, key: Key) -> usize {
         self.keys.iter().rposition(|known| *known == key).unwrap_or_else(|| {
             self.keys.push(key);
@@ -216,7 +216,7 @@ impl History {
         })
     }
 
-    /// A request is made.
+    /// Records the start of a request.
     pub fn begin(&mut self, client: usize, key: usize, action: Action, asked: usize, now: Instant) -> OpId {
         let id = self.ops.len();
         if let Action::Put { value, .. } = &action {
@@ -249,7 +249,7 @@ impl History {
         id
     }
 
-    /// A datagram of this request is sent.
+    /// Registers a mutation's datagram, so that peer frames can be traced back to the request.
     pub fn note_request(&mut self, id: OpId, datagram: &[u8]) {
         if self.ops[id].is_mutation() {
             self.requests.insert(RequestKey::of(datagram), id);
@@ -326,8 +326,8 @@ impl History {
         }
     }
 
-    /// A coordinator sends a write to a holder. A write that is sent again may be a newer one under the old request's
-    /// name. So the value of a PUT is compared, and only the first version of a removal counts.
+    /// Records the version of a write that a coordinator sends to a holder. A resent write may be a newer one under the old
+    /// request key. So the value of a PUT is compared, and only the first version of a removal counts.
     pub fn note_write(&mut self, write: &Write<'_>) {
         if let Some(writers) = self.watched.get_mut(&write.key) {
             writers.insert(write.version.writer);
@@ -349,7 +349,7 @@ impl History {
         }
     }
 
-    /// The same for a write whose value only the front end has sent.
+    /// Records a write from its commit, which carries no value. The value is taken from the client's request.
     pub fn note_commit(&mut self, key: Key, version: Version, request: RequestKey) {
         let bytes = match self.requests.get(&request).map(|id| &self.ops[*id].action) {
             Some(Action::Put { value, .. }) => value.to_vec(),
@@ -426,7 +426,7 @@ impl History {
         })
     }
 
-    /// A request is answered, or given up.
+    /// Records the end of a request, which was answered or given up.
     pub fn finish(&mut self, id: OpId, now: Instant, seen: Seen, by: Option<usize>, hosts: &[Host]) {
         let found = self.look_at(id, &seen, hosts);
         self.note_reachable(id, now, hosts);
@@ -446,7 +446,7 @@ impl History {
         }
     }
 
-    /// An acknowledged write is to be kept from now on, unless no process has it any more even now.
+    /// Starts tracking an acknowledged write for loss, or marks it lost if it already has no copy.
     fn keep(&mut self, id: OpId, now: Instant, hosts: &[Host]) {
         let op = &mut self.ops[id];
         let held = newest(hosts, &self.keys[op.key]);
@@ -472,8 +472,8 @@ impl History {
         (0..self.kept.len()).filter(is_at_stake).collect()
     }
 
-    /// A process is gone, or has forgotten everything. Of these keys, the acknowledged writes are lost that no process
-    /// holds any more, nor anything newer. Returns them. Hints need no look: a node that keeps one keeps a copy.
+    /// After a crash or wipeout, marks the acknowledged writes of `keys` as lost if no node holds them or a newer version.
+    /// Returns the successful ones that no flush or eviction explains. Hints need no check: their holder also has a copy.
     pub fn note_losses(&mut self, keys: &[usize], now: Instant, hosts: &[Host]) -> Vec<OpId> {
         let mut lost = Vec::new();
         for &key in keys {

@@ -35,7 +35,7 @@ impl Place {
         SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, network, high, low)), port)
     }
 
-    /// What it is for the links: the first node is `n1` there, as in scenario files.
+    /// The place's endpoint in the link model, which counts from 1: the first node is `n1`, as in scenario files.
     #[must_use]
     pub fn endpoint(self) -> Endpoint {
         match self {
@@ -78,28 +78,28 @@ pub fn quiet() -> Settings {
 pub struct Delivery {
     /// When it arrives.
     pub at: Instant,
-    /// Which bit of it is wrong.
+    /// The index of the corrupted bit, if any.
     pub damaged_bit: Option<usize>,
 }
 
 /// All links.
 #[derive(Debug)]
 pub struct Network {
-    /// What they do.
+    /// The link model, which decides each datagram's delay, loss, duplication and corruption.
     pub links: violet_link::Network,
     /// Links that drop larger datagrams. TCP is not affected, since it adapts its segment size.
     pub payload_bytes_max: BTreeMap<(Place, Place), usize>,
     /// Datagrams dropped for their size.
     pub oversized: u64,
-    /// By sender.
+    /// Traffic policers, by sender.
     pub policers: BTreeMap<Place, Policer>,
     /// The nodes whose GSO bursts vanish.
     pub losing_bursts: Vec<usize>,
-    /// When their time begins.
+    /// The simulated time that is time zero in `links`.
     begin: Instant,
-    /// Clients are placed where these many of the links' clients are, in turn.
+    /// If set, clients are mapped round-robin onto this many client endpoints of `links`.
     clients: Option<u32>,
-    /// Datagrams of clients that would have been damaged.
+    /// The number of client datagrams whose corruption was suppressed.
     spared: u64,
 }
 
@@ -120,7 +120,7 @@ impl Network {
         }
     }
 
-    /// From now on these are the links; clients take `clients` ends of them in turn.
+    /// Replaces the link model and restarts its clock. Clients are mapped round-robin onto `clients` endpoints.
     pub fn replace(&mut self, now: Instant, links: violet_link::Network, clients: u32) {
         (self.links, self.begin, self.clients) = (links, now, Some(clients.max(1)));
     }
@@ -128,7 +128,7 @@ impl Network {
     /// Makes a change to all links to and from a place.
     ///
     /// # Errors
-    /// The word that is wrong, and what is allowed.
+    /// If `change` is invalid. The message names the invalid word and what is allowed.
     pub fn worsen(&mut self, place: Place, change: &str) -> Result<(), String> {
         let (change, ends) = (Settings::parse_change(change)?, EndpointSet::one(place.endpoint()));
         violet_link::Control::Bad(ends, change).apply(&mut self.links).map_err(|error| error.to_string())
@@ -137,7 +137,7 @@ impl Network {
     /// Makes a change to the links from some nodes to others.
     ///
     /// # Errors
-    /// The word that is wrong, and what is allowed.
+    /// If `change` is invalid. The message names the invalid word and what is allowed.
     pub fn change_between(&mut self, from: &[usize], to: &[usize], change: &str) -> Result<(), String> {
         let [from, to] = [from, to]
             .map(|nodes| EndpointSet::Only(nodes.iter().map(|it| Place::Node(*it).endpoint()).collect()));
@@ -163,7 +163,7 @@ impl Network {
         self.links.is_cut(self.end(from), self.end(to))
     }
 
-    /// How a link is now.
+    /// The current settings of a link.
     pub fn settings(&mut self, from: Place, to: Place) -> Settings {
         self.links.settings(self.end(from), self.end(to))
     }

@@ -6,7 +6,7 @@ use super::network::quiet;
 use crate::time::Duration;
 use violet_link::{Jitter, Loss, Rng, Settings};
 
-/// What kind of trouble a run has.
+/// The mix of faults that a run injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultProfile {
     /// None: delays, duplicates and some reordering.
@@ -39,11 +39,11 @@ pub enum FaultProfile {
     Far,
     /// As far, and processes die or are stopped.
     FarCrashes,
-    /// Nodes have more to do than they can: what they are sent waits, or finds no room.
+    /// Nodes are overloaded: incoming datagrams queue up or are dropped.
     Busy,
     /// Nodes keep their data on disks, and lose power, one, some or all at once.
     Power,
-    /// The same with disks that are slow, full, damaged, or die.
+    /// Like `Power`, with disks that are also slow, full, corrupted or lost.
     Disks,
     /// Each process that starts is of one of two releases, the later of which speaks a version of frames that the other does not.
     /// The number of replicas changes, too.
@@ -74,7 +74,7 @@ pub enum FaultProfile {
     Crowded,
     /// A [generated script](super::generator) with any faults; not chosen by a seed.
     Scripts,
-    /// The same script, in which threads are also [held](super::host::Hold); not chosen by a seed.
+    /// A generated script as in `Scripts`, in which threads are also [held](super::host::Hold); not chosen by a seed.
     Interleavings,
     /// What a scenario file says; not chosen by a seed.
     Timeline,

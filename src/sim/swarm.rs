@@ -56,47 +56,47 @@ const CONTENTIONS_MAX: usize = 3;
 const CONTENTION_LEAD: Duration = Duration::from_millis(50);
 /// Time that a new cluster gets before clients start.
 const SETTLE: Duration = Duration::from_millis(1_500);
-/// The same when messages between them take as long as in the wide area.
+/// Time that a new cluster with wide-area latencies gets before clients start.
 const SETTLE_FAR: Duration = Duration::from_secs(10);
-/// After everything is mended the nodes must come to rest within this time: replicas compare what they
-/// hold every ten seconds, and a difference may need to go round.
+/// After all faults end, the nodes must converge within this time: replicas compare what they
+/// hold every ten seconds, and a difference may need several rounds to reach all of them.
 const REST_WITHIN: Duration = Duration::from_secs(60);
-/// Marks of removals go at most this long after their grace: replicas must have agreed, with a margin.
+/// Tombstones must be purged within this time after their grace period: time for replicas to agree, plus a margin.
 const TOMBSTONES_WITHIN: Duration = Duration::from_secs(40);
-/// Clients go on for this long after everything was mended.
+/// Clients keep sending requests for this long after all faults end.
 const AFTERMATH: Duration = Duration::from_secs(9);
-/// From this long after the mending no read may miss anything: members that were called down are back, and a node that
+/// From this long after all faults end, no read may be stale: members that were declared down are back, and a node that
 /// was isolated without knowing it has got its hints.
 const MENDED_WITHIN: Duration = Duration::from_secs(4);
-/// Final reads, at most; with more keys and nodes not every key is read through every node.
+/// The limit on final reads. With more keys and nodes, not every key is read through every node.
 const PROBES_MAX: usize = 20_000;
-/// At rest every request is answered within this time.
+/// Once the cluster has converged, every request must be answered within this time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// With `values=disk` a cache is emptied in this many per million steps of the disk thread. Otherwise no read would reach the disk.
 const CACHE_EMPTIED: u32 = 100_000;
 /// The longest preemption of a controller.
 const PREEMPTION_MAX: Duration = Duration::from_millis(60);
 
-/// What is to be run.
+/// The options of a simulation run.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The first seed.
     pub seed: u64,
     /// How many nodes; chosen by the seed if not given.
     pub size: Option<Size>,
-    /// The kind of trouble; chosen by the seed if not given.
+    /// The fault profile; chosen by the seed if not given.
     pub profile: Option<FaultProfile>,
     /// Which features the seed chooses.
     pub draw: Draw,
     /// The mode of the nodes, unless the seed chooses it.
     pub consistency: Consistency,
-    /// Their `backups`, which need strict mode.
+    /// The nodes' `backups` setting, which needs strict mode.
     pub backups: usize,
     /// Memcached clients add counters, expiring items and large values to the load.
     pub has_items: bool,
-    /// The scenario file to be played; it decides on nodes, links and trouble.
+    /// The scenario file to play; it determines the nodes, links and faults.
     pub timeline: Option<Arc<Timeline>>,
-    /// For how long things go wrong.
+    /// The duration of the fault injection phase.
     pub trouble: Duration,
     /// Every event is printed.
     pub is_traced: bool,
@@ -115,11 +115,11 @@ pub struct Run {
     pub seed: u64,
     /// Its kind of trouble.
     pub profile: FaultProfile,
-    /// Its nodes.
+    /// The initial number of nodes.
     pub nodes: usize,
     /// Its features.
     pub features: Features,
-    /// What was found.
+    /// The checkers' results.
     pub findings: Findings,
     /// What the network did.
     pub counts: Counts,
@@ -133,9 +133,9 @@ pub struct Run {
     pub datagrams: u64,
     /// Virtual time.
     pub simulated: Duration,
-    /// How long the nodes took to come to rest.
+    /// How long the nodes took to converge after the faults ended.
     pub rested_after: Duration,
-    /// Covers everything that happened.
+    /// A hash of the run's event trace.
     pub trace_hash: u64,
     /// A failed run as the beginning of a scenario file.
     pub script: String,
@@ -167,7 +167,7 @@ pub fn profile_of(options: &Options) -> FaultProfile {
     cast(options).0
 }
 
-/// The kind of trouble and the number of nodes.
+/// Chooses a run's fault profile and node count. Also returns the RNG for the remaining draws.
 fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
     let mut rng = Rng::of_part(options.seed, "swarm", 0);
     if let Some(timeline) = &options.timeline {
@@ -185,7 +185,7 @@ fn cast(options: &Options) -> (FaultProfile, usize, Rng) {
     (profile, nodes, rng)
 }
 
-/// What is left of a run that has panicked.
+/// The result of a run that panicked, with `story` as its only violation.
 #[must_use]
 pub fn panicked(options: &Options, story: String) -> Run {
     let (profile, nodes, _) = cast(options);
@@ -223,7 +223,7 @@ struct Stage {
     has_item_load: bool,
     profile: FaultProfile,
     timeline: Option<Arc<Timeline>>,
-    /// The members that are there from the first.
+    /// The number of initial members, which excludes spare hosts.
     first: usize,
     rng: Rng,
     config: Config,
@@ -239,7 +239,7 @@ struct Stage {
 impl Stage {
     fn new(options: &Options, profile: FaultProfile, nodes: usize, mut rng: Rng) -> Self {
         let mut config = config_of(profile, &mut rng);
-        // Not drawn from the dice: that would change all later draws.
+        // Not drawn from `rng`: that would change all later draws.
         if options.seed.is_multiple_of(3) {
             config.cut_frames = CutFrames::Always;
         }
@@ -347,7 +347,7 @@ impl Stage {
         }
     }
 
-    /// Clients work while things go wrong.
+    /// Starts the cluster and the clients, then injects faults for the duration `trouble`.
     fn inject_faults(&mut self, trouble: Duration) {
         for node in 0..self.first {
             self.world.start(node);
@@ -429,7 +429,7 @@ impl Stage {
         self.world.run_until(until);
     }
 
-    /// For how long clients go on when the trouble is over.
+    /// How long clients keep sending requests after the faults end.
     fn aftermath(&self) -> Duration {
         match self.profile {
             FaultProfile::Calm
@@ -468,7 +468,7 @@ impl Stage {
         }
     }
 
-    /// One change after the other, each when the cluster has come to terms with the last one.
+    /// Applies restarts and membership changes one at a time, and waits for the cluster to settle after each.
     fn roll(&mut self, until: Instant) {
         while self.world.now < until {
             self.hurry_verbs();
@@ -509,7 +509,7 @@ impl Stage {
         }
     }
 
-    /// What one round trip may take in a network that keeps its distances after the trouble.
+    /// The longest RTT of a network whose latency remains after the faults end; zero for other networks.
     fn far(&self) -> Duration {
         let own = if self.profile == FaultProfile::Congested { self.round_trip } else { Duration::ZERO };
         self.timeline.as_ref().map_or(own, |timeline| timeline.round_trip_max())
@@ -562,11 +562,11 @@ impl Stage {
         if let Some(load) = &world.verbs {
             checker::verbs::check(&load.keys, &world.history, &self.model(), &mut findings);
         }
-        // What the simulator saw itself explains more than what clients saw of it.
+        // The simulator's own violations come first, because they explain more than those that clients observed.
         self.violations.append(&mut findings.violations);
         findings.violations = self.violations;
         let key = findings.violations.iter().find_map(|violation| key_in(&violation.story));
-        // A scenario file tells its story itself.
+        // A run from a scenario file needs no reproduction script.
         let key = key.filter(|_| self.timeline.is_none());
         let script = key.map(|key| reproduction::script(&self.world, self.first, &self.config, key));
         let script = script.unwrap_or_default();
@@ -589,7 +589,7 @@ impl Stage {
     }
 }
 
-/// The key that a story is about.
+/// The key that a violation's description names.
 fn key_in(story: &str) -> Option<&str> {
     story.strip_prefix("key ")?.split(':').next()
 }

@@ -90,7 +90,7 @@ impl KeyChecker<'_> {
         started.copied().filter(move |write| *write != id && since <= self.first_end(*write))
     }
 
-    /// Why a request need not reflect one of them.
+    /// The exemption, if any, that allows a request to miss a mutation that can directly precede it.
     fn exemption_of(&self, id: OpId) -> Option<Exemption> {
         let read = self.op(id);
         let latest = self.acknowledged_before(read).next_back();

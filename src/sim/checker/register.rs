@@ -30,7 +30,7 @@ impl KeyChecker<'_> {
         findings.reads.count(exemption.or_else(|| is_wiped().then_some(Exemption::Wipeout)));
     }
 
-    /// Under `quorum`, wiping one of a write's holders can leave it on a minority.
+    /// The exemption, if any, that lets `read` miss `write`. Under `quorum`, a wipeout can leave a write on a minority.
     fn may_miss(&self, read: &Op, write: OpId) -> Option<Exemption> {
         let has_lost_majority = || self.model.is_quorum && self.is_wiped_between(Some(write), read);
         self.exemption_from(read, write).or_else(|| has_lost_majority().then_some(Exemption::Wipeout))
@@ -54,7 +54,7 @@ impl KeyChecker<'_> {
         newer.filter(|id| !self.finds_dropped(read, *id)).collect()
     }
 
-    /// When a mutation has no effect any more, including exempt re-executions that `read` may have seen.
+    /// The latest time at which a mutation can take effect, including exempt re-executions that `read` may have seen.
     fn last_end(&self, id: OpId, read: &Op) -> Instant {
         let write = self.op(id);
         let is_first_execution =

@@ -25,9 +25,9 @@ pub struct Hold {
 /// A kind of handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handler {
-    /// That of a client's datagram or connection.
+    /// Handles a client's datagram or connection.
     Request,
-    /// That of a member's datagram.
+    /// Handles a member's datagram.
     Frame,
     /// The listener's timers.
     Tick,
@@ -68,7 +68,7 @@ pub(crate) type Served = Option<(usize, Box<Connection>)>;
 pub(super) struct Holds {
     waiting: Vec<Trap>,
     stopped: Vec<(Trap, Coroutine<(Outbox, Served)>)>,
-    /// Those of idle threads.
+    /// The outboxes of idle threads.
     outboxes: Vec<Outbox>,
 }
 

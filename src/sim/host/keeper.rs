@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_client::Key;
 
-/// Memory for what waits for the disk.
+/// The memory budget for log entries that have not been written to disk yet.
 pub const LOG_BYTES: usize = 4 << 20;
 /// Partitions are restored in an order that is not the log's.
 pub(super) const EXECUTOR: Inline = Inline(2);
-/// How often the thread looks for something to do, as in the server.
+/// The polling interval of an idle disk thread, as in the server.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// What a write and a sync take.
+/// The longest time that a write takes on a healthy disk.
 pub(super) const WRITE_MAX: Duration = Duration::from_micros(500);
 pub(super) const SYNC_MAX: Duration = Duration::from_millis(8);
 
@@ -31,7 +31,7 @@ const CLOSING_STEPS_MAX: usize = 2_000;
 pub(super) struct Keeper {
     plane: DiskPlane,
     pub(super) thread: Thread,
-    /// What it is doing.
+    /// The disk operation in progress.
     task: Option<Task>,
     scrub: Scrub,
 }
@@ -125,7 +125,7 @@ impl Host {
     }
 }
 
-/// What stands on a disk: the next process of its machine will have it.
+/// The keys and versions in a disk's log, which the host's next process will restore.
 pub(super) fn contents(disk: &mut Disk) -> Result<BTreeMap<Key, Version>, Damage> {
     let mut contents = BTreeMap::new();
     let mut apply = |entry: &Entry<'_>| match *entry {

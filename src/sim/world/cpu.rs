@@ -6,27 +6,27 @@
 use super::World;
 use crate::time::{Duration, Instant};
 
-/// So many bytes cost as much as a datagram.
+/// Processing this many bytes costs as much CPU time as one datagram.
 const BYTES_PER_DATAGRAM: u64 = 8 << 10;
-/// So does a tick that looks at so many members.
+/// A tick costs as much CPU time as one datagram for every this many members.
 const MEMBERS_PER_DATAGRAM: u64 = 16;
 
 /// The shared cores.
 #[derive(Clone, Debug)]
 pub struct Cpu {
     free_at: Vec<Instant>,
-    /// What sending or receiving one costs.
+    /// The CPU time to send or receive one datagram.
     per_datagram: Duration,
 }
 
 impl World {
-    /// From now on all nodes run on so many cores.
+    /// Makes all nodes share `cores` CPU cores from now on.
     pub fn share_cpu(&mut self, cores: usize, per_datagram: Duration) {
         self.write_down(format!("cpu {cores} {}us", per_datagram.as_micros()));
         self.cpu = Some(Cpu { free_at: vec![self.now; cores], per_datagram });
     }
 
-    /// Charges a step that has `received` so many bytes, or else was a tick, and what is in its outbox. Returns when it ends.
+    /// Charges CPU time for a step that handled `received` bytes (`None`: a tick) and for its output. Returns when it ends.
     pub(super) fn use_cpu(&mut self, node: usize, received: Option<u64>) -> Option<Instant> {
         let (cpu, outbox) = (self.cpu.as_mut()?, &self.hosts[node].process.as_ref()?.outbox);
         let tick = BYTES_PER_DATAGRAM * self.hosts.len() as u64 / MEMBERS_PER_DATAGRAM;

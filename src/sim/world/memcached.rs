@@ -37,7 +37,7 @@ impl World {
         self.open_session(node, connection, commands)
     }
 
-    /// The same for a client stream. Its nonce is all zeros.
+    /// Opens a client stream to `node`, sends `requests`, and returns the session's index. The nonce is all zeros.
     pub fn send_stream(&mut self, node: usize, requests: &[u8]) -> usize {
         let host = &self.hosts[node];
         let mut connection = Connection::new(self.sessions.len() as u64, host.local(self.now));

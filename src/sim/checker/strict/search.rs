@@ -15,9 +15,9 @@ const CONFIGURATIONS_MAX: usize = 200_000;
 /// A stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Value {
-    /// That of this PUT.
+    /// The value that this PUT wrote.
     Of(OpId),
-    /// One that no read returns.
+    /// A value that no read returns.
     Unread,
 }
 

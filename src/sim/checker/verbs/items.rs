@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// An item is readable for this long after its expiry: the documented 0.1 s, and a tick that waits for a busy worker.
 const HIDDEN_WITHIN: Duration = Duration::from_millis(150);
-/// How often a command may execute in an exempt round: once for each of a client's attempts.
+/// The most times that a command may execute in an exempt round: once for each of a client's attempts.
 const EXECUTIONS_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,7 +84,7 @@ impl KeyChecker<'_> {
         }
     }
 
-    /// The states after a round; none if no order explains it. Adds the states on the way to `past`.
+    /// The possible states after a round; empty if no order explains its replies. Adds intermediate states to `past`.
     fn run_in_order(
         &self,
         round: &Round,
@@ -119,7 +119,7 @@ impl KeyChecker<'_> {
         reached
     }
 
-    /// The same if each command may find any earlier state, and may execute again.
+    /// The possible states after an exempt round, whose commands may see any state in `past` and may execute repeatedly.
     fn run_on_any_copy(&self, round: &Round, past: &mut BTreeSet<Option<Item>>) -> BTreeSet<State> {
         let mut writes = self.writes_in(round);
         for call in writes.repeat(EXECUTIONS_MAX) {
@@ -151,7 +151,7 @@ impl KeyChecker<'_> {
         let call = &self.key.calls[call];
         match (&call.answer, expected) {
             (Answer::Unknown | Answer::Executed | Answer::Refused, _) => true,
-            // The status has exemptions of its own in the default mode, and is checked on the plain keys.
+            // In the default mode a delete's status has its own exemptions, and is checked on the plain keys.
             (Answer::Done | Answer::Missing, _)
                 if call.command == Command::Delete && !self.history.is_strict =>
             {
@@ -164,7 +164,7 @@ impl KeyChecker<'_> {
         }
     }
 
-    /// The possible results of a command. There are two while it is open whether the item has expired or was evicted.
+    /// The possible results of a command, as (new state, reply). There are two if expiry or eviction is uncertain.
     fn execute(
         &self,
         stored: Option<Item>,
