@@ -1,8 +1,8 @@
-//! Whether a history of one key could have happened one request at a time (Wing and Gong 1993, with
-//! Lowe's memory of what was tried).
+//! A linearizability check for the history of one key (Wing and Gong 1993, with
+//! Lowe's memoization of visited states).
 //!
 //! Requests whose outcome is not known may take effect at any time after they were made, or never. The search is
-//! bounded; a history that is too entangled is *unknown*, not wrong.
+//! bounded; a history with too much concurrency is *unknown*, not wrong.
 
 use crate::time::Instant;
 use std::collections::BTreeSet;
@@ -38,11 +38,11 @@ pub struct Span {
 /// What the search found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order.
+    /// Some sequential order explains all replies.
     Linearizable,
-    /// There is none. The index of the request at which the longest order ends.
+    /// No order explains all replies. Holds the index of the request at which the longest order gets stuck.
     Not(usize),
-    /// The search was given up.
+    /// The search reached its step limit.
     Unknown,
 }
 
@@ -74,7 +74,7 @@ struct Search<'a> {
     tried: BTreeSet<(Vec<u64>, State)>,
 }
 
-/// A choice that was made: which request, and what was there before.
+/// A backtracking point: the request that was appended to the order, and the state before it.
 struct Choice {
     index: usize,
     before: State,

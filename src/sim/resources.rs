@@ -10,7 +10,7 @@ pub struct Rates {
     pub cpu: f64,
     /// Reading a segment.
     pub read: f64,
-    /// Writing one, with its fsync. Reads and writes share the disk.
+    /// Writing a segment, with its fsync. Reads and writes share the disk.
     pub write: f64,
     /// Each direction of the link.
     pub link: f64,

@@ -113,7 +113,7 @@ pub struct Options {
 pub struct Run {
     /// Its seed.
     pub seed: u64,
-    /// Its kind of trouble.
+    /// Its fault profile.
     pub profile: FaultProfile,
     /// The initial number of nodes.
     pub nodes: usize,

@@ -1,8 +1,8 @@
 //! A scenario file played in the simulator: the network and the timeline of `violet-link`, the clients and
-//! the judges of the swarm.
+//! the checkers of the swarm.
 //!
 //! The first node is `n1` in the file. Nodes are paused and crash as processes do; everything else happens to the
-//! links. When the file ends, the swarm mends all of it and demands that the cluster converges, over links as long as
+//! links. When the file ends, the swarm heals all faults and requires the cluster to converge, with the same latencies as
 //! before.
 
 use super::checker::Violation;
@@ -12,13 +12,13 @@ use crate::config::GossipPreset;
 use crate::time::Duration;
 use violet_link::{Control, Jitter, Scenario};
 
-/// Clients are beside so many nodes, unless the file says where they are.
+/// The number of nodes that get a client beside them, unless the file places the clients.
 const CLIENTS: u32 = 8;
 
 /// A scenario and the name of its file.
 #[derive(Debug)]
 pub struct Timeline {
-    /// As it was given.
+    /// The file name as the user gave it.
     pub file: String,
     scenario: Scenario,
 }
@@ -39,20 +39,20 @@ impl Timeline {
         self.scenario.roster.nodes().count()
     }
 
-    /// How long it takes.
+    /// The duration of the scenario.
     #[must_use]
     pub fn time(&self) -> Duration {
         self.scenario.time
     }
 
-    /// What suits its distances.
+    /// The gossip preset that suits the scenario's longest RTT.
     #[must_use]
     pub fn gossip(&self) -> GossipPreset {
         const NEAR: Duration = Duration::from_millis(10);
         if self.round_trip_max() < NEAR { GossipPreset::Lan } else { GossipPreset::Wan }
     }
 
-    /// The longest that a round trip takes before anything is done to the links, or nearly so.
+    /// The approximate longest RTT between any two endpoints before any fault is injected.
     #[must_use]
     pub fn round_trip_max(&self) -> Duration {
         let mut network = self.scenario.network();
@@ -66,14 +66,14 @@ impl Timeline {
         one_way.max().unwrap_or_default() * 2
     }
 
-    /// Puts its links into a world.
+    /// Replaces the world's links with the scenario's network.
     pub fn lay(&self, world: &mut World) {
         let clients = self.scenario.roster.entries.len() - self.nodes();
         let links = self.scenario.network_of(world.seed);
         world.network.replace(world.now, links, clients as u32);
     }
 
-    /// Plays the timeline, which begins now. Returns what could not be done.
+    /// Plays the timeline, starting now. Stops with a violation at the first entry that cannot be executed.
     pub fn play(&self, world: &mut World, tally: &mut Tally) -> Option<Violation> {
         let (begin, mut timeline) = (world.now, self.scenario.timeline.clone());
         while let Some(at) = timeline.next_at() {

@@ -1,4 +1,4 @@
-//! One thread of a machine: the datagrams that wait for it, and when it goes on.
+//! The receive queues and the scheduling state of a simulated thread.
 
 use super::{DATAGRAM_OVERHEAD_BYTES, QUEUE_BYTES_MAX};
 use crate::time::Instant;
@@ -47,7 +47,7 @@ pub(super) struct Thread {
     pub(super) ticked_at: Instant,
     /// The one wake-up that counts; others in the world's queue are stale.
     pub(super) wakes_at: Instant,
-    /// Back from a pause it looks at its deadlines before its queue.
+    /// After a pause, the thread runs its tick before it reads its queue.
     pub(super) ticks_first: bool,
 }
 

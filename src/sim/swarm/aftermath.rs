@@ -1,4 +1,4 @@
-//! What comes after the trouble: the cluster is left alone until it has nothing left to do, and then every key is read.
+//! The phase after fault injection: all faults are healed, the cluster converges, and then every key is read.
 
 use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES_WITHIN};
 use crate::sim::checker::Violation;
@@ -14,17 +14,17 @@ use crate::time::Duration;
 use violet_client::{Format, RetryPolicy};
 use violet_link::{EndpointSet, Jitter, Settings};
 
-/// Two clusters that meet have said so within this time.
+/// The time within which two separate clusters that meet log their mutual refusal.
 const SAID_WITHIN: Duration = Duration::from_secs(20);
 
 impl Stage {
-    /// Mends everything and waits until all nodes are at rest; returns how long that took.
+    /// Heals all faults and waits until the cluster has converged. Returns the duration of that wait.
     pub(super) fn rest(&mut self) -> Duration {
         self.mended_at = self.world.now;
         let world = &mut self.world;
         world.heal();
         world.pass_all_sizes();
-        // A scenario's network keeps its distances. What was done to it is undone, and it loses nothing any more.
+        // A scenario's network keeps its latencies, but its faults are undone and it drops no more packets.
         world.network.links.reset();
         if self.timeline.is_some() || self.profile == FaultProfile::Congested {
             let lossless = Settings::parse_change("loss=0%").expect("it is allowed");
@@ -163,7 +163,7 @@ impl Stage {
         }
     }
 
-    /// Checks that the nodes hold what was acknowledged, and that marks of removals do not stay for ever.
+    /// Checks that the nodes hold what was acknowledged, and that tombstones are eventually purged.
     pub(super) fn look(&mut self) {
         if self.is_strict() {
             let left = convergence::tombstones(&self.world.hosts);
@@ -265,7 +265,7 @@ impl Stage {
     }
 
     pub(super) fn ask(&mut self, client: usize, key: usize, action: Action, node: usize) -> OpId {
-        // To the node, from there to the holders, and perhaps on to others.
+        // Allow RTTs from the client to the node, from there to the holders, and perhaps on to other nodes.
         let answer_within = ANSWER_WITHIN + 4 * self.far();
         let world = &mut self.world;
         let op = world.clients[client].begin(world.now, key, action, node, &mut world.history);

@@ -29,17 +29,17 @@ pub(super) enum Event {
     },
     /// A read from a node's disk takes or delivers its bytes.
     ColdRead(Box<Read>),
-    /// A question of the bulk transport reaches its member.
+    /// A bulk request reaches the member that it is for.
     Question {
         ask: Ask,
         request: Vec<u8>,
     },
-    /// Its answer, or the news that there is none, reaches the asker's machine.
+    /// A bulk response, or `None` for a failure, reaches the requester's machine.
     Received {
         ask: Ask,
         response: Option<Vec<u8>>,
     },
-    /// The asker's controller takes it.
+    /// The requester's controller handles a bulk response.
     Answer {
         ask: Ask,
         response: Option<Vec<u8>>,
@@ -55,7 +55,7 @@ pub(super) enum Event {
     },
     /// The clients of [`World::items`](super::World::items) make their next step.
     Items,
-    /// So do those of [`World::verbs`](super::World::verbs).
+    /// The clients of [`World::verbs`](super::World::verbs) make their next step.
     Verbs,
     /// The time of a hold on this node is over.
     EndHold(usize),
