@@ -12,7 +12,7 @@ pub struct Setting {
     pub unit: &'static str,
     /// Default, as text.
     pub default: &'static str,
-    /// The description in `--help`.
+    /// The description in `--help` and the settings reference: one or two sentences.
     pub doc: &'static str,
     pub(super) allowed: fn() -> String,
     pub(super) set: fn(&mut Config, &str) -> bool,

@@ -1,5 +1,5 @@
-//! What Linux offers beyond plain sockets, and (with `sending`) the only `unsafe` code of the project: steering by a
-//! classic BPF program, batched receiving and sending, the kernel's time stamps and drop counts.
+//! Linux socket features that need `unsafe` code: steering by a classic BPF program, batched receiving and sending, and
+//! the kernel's timestamps and drop counts.
 //!
 //! *Steering.* All sockets of a node are bound to one port in one `SO_REUSEPORT` group. The program of
 //! [`attach_steering`] looks at the first four bytes of the payload and names the socket by its index

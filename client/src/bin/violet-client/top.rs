@@ -1,8 +1,8 @@
 //! `violet-client top`: the whole cluster as a table, refreshed every second.
 //!
-//! On a terminal it runs full-screen and restores the terminal on exit. A separate thread polls the members, so that an
-//! unresponsive one does not delay keyboard input. Otherwise it prints one plain table or JSON object per poll, for logs
-//! and scripts.
+//! On a terminal it runs full-screen and restores the terminal on exit, also after an error or a termination signal. A
+//! separate thread polls the members, so that an unresponsive one does not delay keyboard input. Otherwise it prints one
+//! plain table or JSON object per poll, for logs and scripts.
 
 #[cfg(all(unix, feature = "screen"))]
 mod screen;
