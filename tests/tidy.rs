@@ -109,7 +109,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "planetlab/world/src",
         &[
             "account control packet pcap process system unsupported",
-            "link made oversize",
+            "link resources oversize",
             "machines namespaces",
             "router",
             "session",
