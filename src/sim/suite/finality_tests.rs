@@ -38,22 +38,23 @@ fn each_broken_rule_changes_its_scenario() {
 
 #[test]
 fn each_broken_rule_changes_its_restart() {
-    let none = Bugs::default();
+    // Retained tombstones would make up for some of these bugs.
+    let base = Bugs { tombstones_are_not_retained: true, ..Bugs::default() };
     for (bugs, scenario) in [
         (
-            Bugs { read_repair_fills_gaps: true, ..none },
+            Bugs { read_repair_fills_gaps: true, ..base },
             include_str!("../scenarios/read_repair_after_collection.txt"),
         ),
         (
-            Bugs { frames_end_absences: true, ..none },
+            Bugs { frames_end_absences: true, ..base },
             include_str!("../scenarios/restart_hears_deaf_members.txt"),
         ),
         (
-            Bugs { late_values_hide_between_checkpoints: true, ..none },
+            Bugs { late_values_hide_between_checkpoints: true, ..base },
             include_str!("../scenarios/restart_keeps_late_hint.txt"),
         ),
     ] {
-        check_changes_beside(none, bugs, scenario);
+        check_changes_beside(base, bugs, scenario);
     }
 }
 
