@@ -168,8 +168,8 @@ impl Replica {
         for (partition, loads) in replayed.loads.range(book.partitions()) {
             book.loads[usize::from(*partition)] = *loads;
         }
-        if replayed.lacks_loads {
-            // Any value may have been loaded after its tombstone was retained, here or by another member.
+        if replayed.lacks_loads || is_salvaged {
+            // The log does not tell of all loads, so any value may have been loaded after its tombstone was retained.
             let sealed = replayed.late.values().map(|(sealed, _)| *sealed).fold(end, Ord::max);
             book.loads.iter_mut().for_each(|loads| *loads = loads.merged(Loads::unknown(sealed)));
             if inject!(self, older_releases_load_nothing) {

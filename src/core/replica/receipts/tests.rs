@@ -164,6 +164,19 @@ fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
 }
 
 #[test]
+fn a_salvaged_log_may_have_lost_the_note_of_a_load() {
+    let before = replica(1);
+    before.seal(Checkpoint(100));
+    let may_have_loaded = |(is_salvaged, since)| {
+        let (mut replayed, after) = (ReplayedReceipts::default(), replica(2));
+        replay_book(&before, &mut replayed);
+        after.restore_receipts(replayed, (0, 3, 1), is_salvaged);
+        after.may_have_loaded_since(0, &key(0), Checkpoint(since))
+    };
+    assert_eq!([(false, 90), (true, 90), (true, 110)].map(may_have_loaded), [false, true, false]);
+}
+
+#[test]
 fn a_statement_omits_the_lineages_that_do_not_fit() {
     let mut source = replica(1);
     source.receipts = Receipts::new(16_384, 1);
