@@ -419,8 +419,16 @@ impl Client {
     pub fn ask(&mut self, server: SocketAddr, operation: Operation<'_>) -> Result<Reply, Error> {
         let id = self.draw_id(&operation);
         let mut call = Call::of(vec![server], self.exchange(id, operation, &self.options.policy));
-        self.run(std::slice::from_mut(&mut call));
+        self.run_in_session(&mut call, &operation);
         call.into_result()
+    }
+
+    /// Runs a call whose ID is from [`Self::draw_id`]. The next write retires this one if it stays unanswered.
+    fn run_in_session(&mut self, call: &mut Call, operation: &Operation<'_>) {
+        self.run(std::slice::from_mut(call));
+        if operation.is_write() && call.answered_by.is_none() {
+            self.session.skip_untracked();
+        }
     }
 
     /// Like [`Self::ask`], with the given retry policy instead of the client's.
@@ -456,11 +464,8 @@ impl Client {
         call.refusals = earlier.as_ref().map(|earlier| earlier.refusals.continued()).unwrap_or_default();
         self.sockets.probe(self.options.format, &mut self.ids);
         self.probe_distances();
-        self.run(std::slice::from_mut(&mut call));
+        self.run_in_session(&mut call, &operation);
         self.learn_from(&call, &operation);
-        if operation.is_write() && call.answered_by.is_none() {
-            self.session.skip_untracked();
-        }
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
             return earlier;
         }
@@ -623,10 +628,14 @@ mod tests {
         let server = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let servers = vec![server.local_addr().unwrap()];
         let policy = RetryPolicy::once(Duration::from_millis(1));
-        let mut client = Client::new(servers.clone()).unwrap().with_policy(policy);
+        let mut clients = [(); 2].map(|()| Client::new(servers.clone()).unwrap().with_policy(policy.clone()));
         let write = Operation::Remove { key: parse_key(b"key").unwrap() };
-        assert!(client.ask_in_turn(servers, None, write).result.is_err());
-        assert_eq!(SessionId::of(client.draw_id(&write)).unwrap().sequence, 16);
+        assert!(clients[0].ask(servers[0], write).is_err());
+        assert!(clients[1].ask_in_turn(servers, None, write).result.is_err());
+        assert_eq!(
+            clients.map(|mut client| SessionId::of(client.draw_id(&write)).unwrap().sequence),
+            [16, 16]
+        );
     }
 
     #[test]
