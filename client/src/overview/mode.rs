@@ -7,7 +7,7 @@ use serde_json::Value;
 pub(super) struct Mode {
     is_strict: bool,
     pub(super) is_cache: bool,
-    has_values_on_disk: bool,
+    pub(super) has_values_on_disk: bool,
     durability: &'static str,
     pub(super) replicas: u64,
     backups: u64,

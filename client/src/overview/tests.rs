@@ -323,6 +323,19 @@ fn the_memory_warning_uses_live_bytes_and_names_few_members() {
 }
 
 #[test]
+fn a_full_node_with_values_on_disk_may_have_reached_either_limit() {
+    let mode = json!({
+        "consistency": "available", "when_full": "refuse", "values": "disk", "durability": "buffered",
+        "replicas": 3, "backups": 0,
+    });
+    let node = json!({ "mode": mode, "memory": { "live_bytes": 99, "capacity_bytes": 100 } });
+    assert_eq!(
+        health_json(&[node])["warnings"][0]["text"],
+        "memory or disk-mib nearly full: 10.0.0.1:1 (99 %)"
+    );
+}
+
+#[test]
 fn a_tiny_node_that_refuses_writes_is_full() {
     let node = |(live_kib, refused): (u64, u64)| {
         let memory = json!({ "live_bytes": live_kib << 10, "capacity_bytes": 6_000 << 10 });

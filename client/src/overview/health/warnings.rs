@@ -240,6 +240,10 @@ impl Health {
             let lacks_last_chunk = report.has_refused_space && capacity.saturating_sub(live) < CHUNK_BYTES;
             (FILL_SHARE_MAX < share || lacks_last_chunk).then(|| format!(" ({:.0} %)", share * 100.0))
         });
+        // Such a node reports one capacity, which is the lower of two limits.
+        let has_values_on_disk = self.reported(|report| report.mode).any(|mode| mode.has_values_on_disk);
+        let full_text =
+            if has_values_on_disk { "memory or disk-mib nearly full" } else { "memory nearly full" };
         let unready = self.affected(|report| {
             Some(format!(" ({})", report.unready.as_ref().filter(|_| report.impairment.is_none())?))
         });
@@ -278,7 +282,7 @@ impl Health {
                 },
             ),
             ("few-members", "too few members for the backups", few, "Restart members or add nodes."),
-            ("memory-full", "memory nearly full", full, ROOM_REMEDY),
+            ("memory-full", full_text, full, ROOM_REMEDY),
             (
                 "failover-capacity",
                 "the remaining nodes could not absorb the failure of",
