@@ -186,6 +186,8 @@ pub struct Bugs {
     pub witnesses_forget: bool,
     /// A write is retried with a version above a later wipeout.
     pub wiped_writes_start_over: bool,
+    /// A cache's refresh is retried with a version above a replica's wipeout.
+    pub refreshes_outlive_wipeouts: bool,
     /// A holder may keep the overwritten value if the coordinator is wiped during the write.
     pub wiped_writes_are_done: bool,
     /// A member that may lack completion records witnesses a possible retry.

@@ -21,6 +21,7 @@ breaks! {
     a_foreign_wipeout_refuses_keys: foreign_floors_are_adopted, "merge_wiped", "100 keys on 3 nodes";
     an_unswept_floor_uncovers_keys: floors_fall_before_the_sweep, "merge_flushed", "20 no such key";
     a_confirmed_refusal_loses_keys: wiped_replicas_confirm_handoffs, "wiped_replica_refuses_handoff", "n0 100+0";
+    a_hit_in_a_cache_undoes_a_wipeout: refreshes_outlive_wipeouts, "wipe_of_hot_key", "holders hot\n  none";
     an_unsure_node_renews_expired_items: unsure_nodes_serve_expired_items, "items_unsure_time", "END; END; NOT_FOUND";
 }
 

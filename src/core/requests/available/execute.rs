@@ -14,7 +14,7 @@ use crate::requests::shared::evaluate::{Decision, ItemInputs, evaluate};
 use crate::requests::shared::store::{Decided, Stored, Update, Versioning};
 use crate::storage::siblings::{CausalContext, Dot};
 use crate::storage::{ColdValue, Existing, Meta, Written};
-use violet_client::wire::item::{Command, Expiry, Verb};
+use violet_client::wire::item::Command;
 use violet_client::{Status, Value};
 
 /// What became of a change.
@@ -94,7 +94,7 @@ impl Shared {
         item: &'a mut Vec<u8>,
         permit: &mut dyn FnMut(Decision, Option<&Meta>) -> Option<Versioning>,
     ) -> Executed {
-        let is_refresh = command.verb == Verb::Touch && command.expiry == Expiry::Keep;
+        let is_refresh = update.change.is_refresh();
         let (decision, version) = loop {
             item.clear();
             let Decided { decision, seen } = match self.decide(turn.now, update, item) {

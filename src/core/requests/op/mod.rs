@@ -146,6 +146,12 @@ impl<'a> Change<'a> {
         matches!(self, Self::Remove | Self::Item(Command { verb: Verb::Remove, .. }))
     }
 
+    /// Whether it only writes the stored record again, as a cache does after a hit.
+    #[inline]
+    pub(crate) fn is_refresh(&self) -> bool {
+        matches!(self, Self::Item(Command { verb: Verb::Touch, expiry: Expiry::Keep, .. }))
+    }
+
     /// Whether its effect or its status depends on the stored record.
     #[inline]
     pub(crate) fn depends_on_record(&self) -> bool {

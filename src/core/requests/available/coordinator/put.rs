@@ -344,6 +344,7 @@ impl Coordinator {
             version: Version::default(),
             kind: if mutation.change.is_removal() { Kind::Remove } else { Kind::Put },
             asks_removal: mutation.change.asks_removal(),
+            is_refresh: mutation.change.is_refresh(),
             rule: match self.shared.settings.write_rule {
                 // The majorities of two layouts need not intersect.
                 WriteRule::Quorum if mutation.holders.iter().any(|holder| holder.former) => {

@@ -366,6 +366,7 @@ impl Coordinator {
             self.shared.replica.meta(op.partition, &op.key).is_some_and(|held| op.version < held.version);
         is_superseded
             || op.kind.has_failed()
+            || (op.is_refresh && !inject!(self.shared.replica, refreshes_outlive_wipeouts))
             || self.holds_nothing(op)
             || (op.ack != Ack::Pending
                 && !is_witness

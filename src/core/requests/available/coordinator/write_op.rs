@@ -30,6 +30,8 @@ pub(crate) struct WriteOp {
     pub(crate) kind: Kind,
     /// Whether the client asked for a removal, for traces. After a failed condition, `kind` no longer says.
     pub(super) asks_removal: bool,
+    /// It only writes the stored record again, so a wipeout after that record erases it too.
+    pub(super) is_refresh: bool,
     pub(crate) rule: WriteRule,
     pub(super) found: Found,
     pub(super) ack: Ack,
