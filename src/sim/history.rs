@@ -6,7 +6,7 @@
 //! Invariant: an acknowledged write counts as lost only when a fault leaves no node with it or a newer version. Strict
 //! runs do not track losses: without tombstones, a lost write looks like a removed one.
 
-use super::fault_log::{FaultLog, Strain, Window};
+use super::fault_log::{FaultLog, OutageKind, Strain, Window};
 use super::floors::Floors;
 use super::host::{Host, State};
 use crate::ids::{RequestKey, Version};
@@ -295,7 +295,7 @@ impl History {
         let is_known = |host: &Host, durable_within: Duration| {
             !(host.came_at..host.came_at + KNOWN_AFTER + durable_within).contains(&power_cut_at)
         };
-        let is_present = |host: &Host| match host.state {
+        let is_present = |node: usize, host: &Host| match host.state {
             State::Up => {
                 let is_awaited = host.durable_within().is_none_or(|within| is_known(host, within));
                 host.resumed_at + BACK_AFTER < now
@@ -303,7 +303,9 @@ impl History {
             }
             State::Paused => false,
             State::Down => {
-                op.action == Action::Get && host.durable_within().is_some_and(|within| is_known(host, within))
+                op.action == Action::Get
+                    && host.durable_within().is_some_and(|within| is_known(host, within))
+                    && !self.is_down_in_partial_outage(node, hosts)
             }
         };
         let is_reachable = |node: &usize| {
@@ -314,7 +316,7 @@ impl History {
                         !process.node.states().is_current(process.node.view().partition_of(key.as_bytes()))
                     })
             };
-            is_present(&hosts[*node])
+            is_present(*node, &hosts[*node])
                 && !op.front_ends.iter().any(|from| self.faults.separates(*from, *node))
                 && !is_stuck()
                 && !is_stray_copy(hosts, *node, key, now)
@@ -324,6 +326,15 @@ impl History {
         if reachable < newest(hosts, key) {
             self.ops[id].reachable = op.reachable.into_iter().chain([reachable.unwrap_or_default()]).min();
         }
+    }
+
+    /// Whether a node went down together with others, while some node ran on. Those that restart then join that one, and
+    /// do not wait as after a restart of all nodes.
+    fn is_down_in_partial_outage(&self, node: usize, hosts: &[Host]) -> bool {
+        let stops = || self.faults.outages.iter().filter(|it| it.kind == OutageKind::Down);
+        let Some(since) = stops().rfind(|it| it.node == node).map(|it| it.window.since) else { return false };
+        stops().any(|it| it.node != node && it.window.since == since)
+            && hosts.iter().any(|it| it.state != State::Down && !it.is_foreign && it.started_at < since)
     }
 
     /// Records the version of a write that a coordinator sends to a holder. A resent write may be a newer one under the old

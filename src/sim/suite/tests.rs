@@ -242,6 +242,22 @@ fn seeds_that_found_rare_faults_pass() {
     }
 }
 
+#[test]
+fn seeds_that_reach_documented_exceptions_pass() {
+    let seeds = [
+        // A power cut spares a joining node, and leaves a write only on the disk of the replica that restarts last.
+        96_000_423,
+        // A snapshot follows a REMOVE whose retry has executed again on the other side of a network partition.
+        96_001_641,
+    ];
+    for seed in seeds {
+        let (draw, geometry, trouble) = (Draw::All, Geometry::STANDARD, Duration::from_secs(10));
+        let options = Options { draw, geometry, trouble, ..options(seed, None) };
+        let run = swarm::run(&options);
+        assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+    }
+}
+
 /// One replica has restarted empty, one is paused, and the worker of the third stalls for longer than `suspect-after-ms`.
 #[test]
 fn a_copy_behind_a_stalled_worker_is_unavailable() {

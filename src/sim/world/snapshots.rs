@@ -8,6 +8,7 @@ use super::events::Event;
 use crate::ids::Version;
 use crate::sim::checker::{self, Violation};
 use crate::sim::convergence;
+use crate::sim::fault_log::Partition;
 use crate::sim::history::{Action, Op, OpId, Seen};
 use crate::sim::host::Host;
 use crate::time::{Duration, Instant};
@@ -160,11 +161,17 @@ impl World {
         copied: &BTreeMap<Key, (Version, Vec<u8>)>,
     ) -> Option<String> {
         let (history, write) = (&self.history, &self.history.ops[id]);
+        // On the other side of a network partition, a retry can wait for unreachable members before it executes.
+        let retry_delay = |op: &Op| {
+            let is_open = |it: &Partition| it.since <= op.last_sent && op.invoked <= it.reconnected;
+            let may_wait = 1 < op.copies && history.faults.partitions.iter().any(is_open);
+            if may_wait { checker::EFFECT_WITHIN } else { Duration::ZERO }
+        };
         let may_follow = |op: &Op| {
             let deletes =
                 matches!(op.action, Action::Wipe { .. }) || (op.action == Action::Remove && op.key == key);
             // A node that is alone may execute a retry again, and no frame shows that.
-            let is_retried = !history.is_strict && write.invoked <= op.last_sent;
+            let is_retried = !history.is_strict && write.invoked <= op.last_sent + retry_delay(op);
             deletes && (!op.is_acknowledged() || is_retried || write.invoked <= op.window().until)
         };
         let problem = match copied.get(&history.keys[key]) {
