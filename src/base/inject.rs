@@ -746,6 +746,8 @@ pub struct Bugs {
     pub loads_are_timed_by_seals: bool,
     /// After a rollback, a node assumes that the older release has loaded nothing.
     pub older_releases_load_nothing: bool,
+    /// A node that was isolated drops its retained tombstones before it has synced with the other members.
+    pub windows_close_before_own_sync: bool,
     /// Compaction frees the log entries of retained tombstones without logging them again.
     pub compaction_drops_retained_tombstones: bool,
     /// A node that started without some member does not report the tombstones that it has collected since.

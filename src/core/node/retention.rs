@@ -1,8 +1,9 @@
 //! Decides for which absent members tombstones are [retained](crate::storage::retained), and logs them. See "Retained tombstones" in
 //! docs/internals/repair.md.
 //!
-//! Invariant: a member's window opens before tombstone GC passes its departure. It stays open, also after `forget`, until the member
-//! has synced and handed off, has left as planned, or has been absent for [`ABSENCES_RETAINED`] times as long as ordinary tombstones wait.
+//! Invariant: a member's window opens before tombstone GC passes its departure. It stays open, also after `forget`, until the member and
+//! this node have synced and handed off, or the member has left as planned or been absent for [`ABSENCES_RETAINED`] times as long as
+//! ordinary tombstones wait.
 
 mod copying;
 mod windows;
@@ -132,7 +133,11 @@ impl Retention {
             }
         }
         if !state.windows.is_empty() {
-            let is_calm = turn.view.is_settled() && !self.member_reports.may_receive_leftovers(turn);
+            // If this node was the isolated one, the others look synced at once, and it has yet to see their outdated values.
+            let has_synced =
+                self.link.member_status().full || inject!(self.replica, windows_close_before_own_sync);
+            let is_calm =
+                has_synced && turn.view.is_settled() && !self.member_reports.may_receive_leftovers(turn);
             state
                 .windows
                 .close_where(|member, end| end < expired_before || self.has_left_as_planned(turn, member));

@@ -32,6 +32,7 @@ breaks! {
     retained_beside_loaded_key: loads_shield_other_keys, [NO_REVIVAL];
     retained_and_loaded_after_start: loads_are_timed_by_seals, [PRUNED_IS_OBSOLETE, NO_LOSS];
     retained_and_loaded_in_rollback: older_releases_load_nothing, [PRUNED_IS_OBSOLETE, NO_LOSS];
+    retained_until_own_sync: windows_close_before_own_sync, [NO_REVIVAL];
     retained_and_loaded: tombstones_are_not_retained, [NO_REVIVAL];
 }
 
