@@ -250,7 +250,7 @@ impl KeyOracle<'_> {
 
     fn has_expired(&self, write: &Write) -> bool {
         (write.verb, write.reply) == (Verb::Expire, Reply::Done)
-            && TTL + HIDDEN_WITHIN + self.exceptions.clock_error()
+            && self.exceptions.repeated_within(write) + TTL + HIDDEN_WITHIN + self.exceptions.clock_error()
                 < self.read.window.since.since(write.window.until)
     }
 }

@@ -35,7 +35,7 @@ pub enum Exception {
     WeakRule,
     /// A read is stale because every node with the write is unavailable.
     CopiesUnavailable,
-    /// A read is stale because of a network partition.
+    /// Because of a network partition, a read is stale, or a write has executed twice and so started its TTL again.
     OtherSide,
 }
 

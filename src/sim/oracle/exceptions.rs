@@ -89,6 +89,13 @@ impl Exceptions<'_> {
             })
     }
 
+    /// How long after its reply a copy of a write can execute again, on the other side of a network partition.
+    pub(super) fn repeated_within(&self, write: &Write) -> Duration {
+        let may_repeat =
+            !self.is_strict() && self.applies(Exception::OtherSide, || self.is_partitioned(write.window));
+        Duration::from_millis(if may_repeat { self.config.patience_ms } else { 0 })
+    }
+
     /// Whether `later` must win. Nodes that are out of contact order writes by their own clocks, and a read in a cache can
     /// refresh the older value.
     pub(super) fn is_ordered(&self, earlier: &Write, later: &Write) -> bool {

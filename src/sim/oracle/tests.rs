@@ -128,13 +128,15 @@ fn a_backup_revives_only_what_a_fallback_replica_had_just_stored() {
 }
 
 #[test]
-fn a_network_partition_excuses_a_stale_read_but_no_expired_item() {
+fn a_network_partition_excuses_a_stale_read_and_one_repeated_ttl() {
     let (config, mut split) = (config(512), FaultLog::default());
     split.partitions.push(Partition::new([(0, 1)].into(), at(20)));
     let writes = [(10, Set), (30, Expire)];
     assert_eq!(claim_of(&config, &crashes(2), &writes, (30, Some(0))), REGULAR);
     assert_eq!(claim_of(&config, &split, &writes, (30, Some(0))), "other-side");
-    assert_eq!(claim_of(&config, &split, &writes, (32, Some(1))), NO_EXPIRED_ITEM);
+    assert_eq!(claim_of(&config, &crashes(2), &writes, (32, Some(1))), NO_EXPIRED_ITEM);
+    assert_eq!(claim_of(&config, &split, &writes, (32, Some(1))), "other-side");
+    assert_eq!(claim_of(&config, &split, &writes, (34, Some(1))), NO_EXPIRED_ITEM);
 }
 
 #[test]
