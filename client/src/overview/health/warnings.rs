@@ -240,7 +240,7 @@ impl Health {
             let lacks_last_chunk = report.has_refused_space && capacity.saturating_sub(live) < CHUNK_BYTES;
             (FILL_SHARE_MAX < share || lacks_last_chunk).then(|| format!(" ({:.0} %)", share * 100.0))
         });
-        // Such a node reports one capacity, which is the lower of two limits.
+        // With `values=disk`, a node reports one capacity: the lower of what its memory and `disk-mib` allow.
         let has_values_on_disk = self.reported(|report| report.mode).any(|mode| mode.has_values_on_disk);
         let full_text =
             if has_values_on_disk { "memory or disk-mib nearly full" } else { "memory nearly full" };
