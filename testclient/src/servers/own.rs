@@ -13,7 +13,7 @@ use super::nodes::{Nodes, Recipe};
 use super::scratch::Scratch;
 use crate::interrupt::Stop;
 
-/// The timeout for forming a cluster or settling. Clusters above 30 nodes get one second per node.
+/// The least timeout for forming a cluster or settling.
 const START_MAX: Duration = Duration::from_secs(30);
 /// How often the start-up wait checks for exited nodes and for an interrupt.
 const START_POLL: Duration = Duration::from_millis(500);
@@ -151,7 +151,7 @@ impl OwnCluster {
     }
 
     fn start_max(&self) -> Duration {
-        START_MAX.max(Duration::from_secs(self.servers.len() as u64))
+        start_max(self.servers.len(), self.nodes.setting("suspect-after-ms"))
     }
 
     /// Waits until each node reports the full member count and has nothing left to repair.
@@ -182,5 +182,24 @@ impl OwnCluster {
             .filter_map(pid)
             .filter_map(|pid| u32::try_from(pid.get()).ok())
             .collect()
+    }
+}
+
+/// The timeout for forming a cluster or settling. A large cluster gets one second per node. The nodes'
+/// `suspect-after-ms` is added, because a strict cluster waits that long before it serves.
+fn start_max(nodes: usize, suspect_after_ms: Option<&str>) -> Duration {
+    let wait = Duration::from_millis(suspect_after_ms.and_then(|ms| ms.parse().ok()).unwrap_or(0));
+    START_MAX.max(Duration::from_secs(nodes as u64)) + wait
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_start_timeout_outlasts_the_failure_timeout() {
+        assert_eq!(start_max(3, None), START_MAX);
+        assert_eq!(start_max(3, Some("30000")), Duration::from_secs(60));
+        assert_eq!(start_max(100, Some("60000")), Duration::from_secs(160));
     }
 }

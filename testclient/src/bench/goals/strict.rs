@@ -77,7 +77,7 @@ fn against_etcd(runner: &Runner<'_>) -> Measured {
     }
     let scratch = Scratch::create(&runner.directory)?;
     let mut etcd = Subject::etcd(runner, &scratch)?;
-    let version = metric(etcd.cluster.servers[0], "etcd_server_version{server_version=\"")?;
+    let version = etcd.run(|it| metric(it.cluster.servers[0], "etcd_server_version{server_version=\""))?;
     let version = version.split('"').next().unwrap_or_default();
     let grpc = |clients| [true, false].map(|is_leader_only| Load::Grpc { clients, is_leader_only });
     let etcd_load = etcd.best(runner, ETCD_CLIENTS.map(grpc).as_flattened())?;
