@@ -164,7 +164,7 @@ bench-quick: build ## Run `make bench` in 3 minutes, too short to resolve small 
 	@mkdir -p $(DIR)
 	$(BENCH) --quick
 
-bench-goals: build ## Measure the speed and storage goals (40 minutes; ROWS=a,b selects rows)
+bench-goals: build ## Measure the speed and storage goals (1 hour; ROWS=a,b selects rows)
 	$(TEST) bench --goals $(if $(ROWS),--only $(ROWS)) $(if $(OTHER),--other $(OTHER)) --violet $(VIOLET) --dir $(DIR)/bench --json $(DIR)/bench-goals.json --markdown $(DIR)/bench-goals.md $(BENCH_OPTIONS)
 
 bench-cluster: build ## Benchmark 15 nodes against a bare relay, Redis, Valkey and etcd (6 minutes)
@@ -189,7 +189,7 @@ $(DIR)/redis-py/installed:
 	$(@D)/bin/pip install --quiet --disable-pip-version-check redis==8.2.1
 	@touch $@
 
-bench-libraries: $(if $(BINARY),,build) ## Compare the libraries with those of Redis and memcached (3 minutes, as root)
+bench-libraries: $(if $(BINARY),,build) ## Compare the libraries with those of Redis and memcached (7 minutes, as root)
 	exec python3 -B tests/libraries/bench.py --violet $(or $(BINARY),$(VIOLET)) --dir $(DIR)/bench-libraries --rows '$(ROWS)' $(BENCH_OPTIONS)
 
 generator: build ## Compare the load engine's single-core rate with a minimal generator's
