@@ -1,4 +1,4 @@
-//! Checks a shell block without running it: Bash syntax, make targets, and Violet's subcommands and flags.
+//! Checks a shell block without running it: Bash syntax, wait loops, make targets, and Violet's subcommands and flags.
 
 use crate::markdown::{Block, Mode};
 use std::process::Command;
@@ -10,6 +10,9 @@ pub fn check(block: &Block) -> Result<(), String> {
     let syntax = Command::new("bash").args(["-n", "-c", &block.code]).output().expect("bash is installed");
     if !syntax.status.success() {
         return Err(String::from_utf8_lossy(&syntax.stderr).into_owned());
+    }
+    if block.code.lines().any(|line| line.starts_with("until ") && !line.contains("|| ! kill -0 $!")) {
+        return Err("a wait for a node must end if the node fails to start; add '|| ! kill -0 $!'".into());
     }
     let code = block.code.replace("\\\n", " ").replace(" -- ", ";");
     let lines = code.lines().filter_map(|line| line.split(" #").next());
@@ -100,6 +103,7 @@ fn mistakes_are_found_without_running() {
         (Mode::NotRun, "violet-testclient flame diff --out a --hz 1", "flame diff has no flag --hz"),
         (Mode::Run, "violet serve &", "port"),
         (Mode::Run, "sudo true", "not run"),
+        (Mode::Run, "false > log &\nuntil grep ready log; do sleep 1; done", "fails to start"),
     ] {
         let error = check(&Block { line: 1, mode, code: code.into() }).expect_err(code);
         assert!(error.contains(expected), "{code}: {error}");
