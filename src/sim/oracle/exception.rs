@@ -3,6 +3,8 @@
 /// One documented reason why a read may differ from the last acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exception {
+    /// A default `load` has brought a deleted key back, and an absent member's later value has won over the loaded one.
+    HeldValue,
     /// Beside 0.3.0 or earlier, a returning member keeps what it stored within 5 s of its last contact.
     ContactTimes,
     /// Without retained tombstones, a returning member keeps what it stored within 2 s of its departure.
@@ -42,6 +44,7 @@ pub enum Exception {
 impl Exception {
     /// All of them. If either of two would explain a read, the later one is counted.
     pub const ALL: &[Self] = &[
+        Self::HeldValue,
         Self::ContactTimes,
         Self::ReceiptLag,
         Self::FallbackBackup,
@@ -65,6 +68,7 @@ impl Exception {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Self::HeldValue => "held-value",
             Self::ContactTimes => "contact-times",
             Self::ReceiptLag => "receipt-lag",
             Self::FallbackBackup => "fallback-backup",

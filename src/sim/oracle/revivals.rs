@@ -29,7 +29,7 @@ impl Exceptions<'_> {
                 || self.applies(Exception::CreatedOnBothSides, || {
                     self.is_created_on_both_sides(value, removal, writes)
                 })
-                || (self.may_miss_tombstone(removal) && self.may_escape_pruning(value, removal)))
+                || (self.may_miss_tombstone(removal) && self.may_escape_pruning(value, removal, writes)))
     }
 
     /// The earliest time at which the tombstone of a removal can be collected.
@@ -59,10 +59,11 @@ impl Exceptions<'_> {
             .any(|it| it.overlaps(spreading(removal)) && length <= it.until.min(self.now).since(it.since))
     }
 
-    fn may_escape_pruning(&self, value: &Write, removal: &Write) -> bool {
+    fn may_escape_pruning(&self, value: &Write, removal: &Write, writes: &[Write]) -> bool {
         let has_older = |version| self.faults.has_release_before(version);
         let replicas = self.replicas(removal.window);
         self.applies(Exception::StoredApart, || self.may_be_stored_apart(value, removal))
+            || self.applies(Exception::HeldValue, || may_win_over_load(value, removal, writes))
             || self.applies(Exception::ReplicasAbsent, || {
                 replicas < self.nodes && self.may_miss_all_replicas(value, removal)
             })
@@ -150,6 +151,13 @@ impl Exceptions<'_> {
                     && self.absences().any(|it| it.overlaps(change.extended(RECOVERED_WITHIN)))
             })
     }
+}
+
+/// Whether a default `load` has stored an older value after the removal, while some member still had a later record.
+fn may_win_over_load(value: &Write, removal: &Write, writes: &[Write]) -> bool {
+    writes.iter().filter(|it| it.is_reload && it.is_shadowed).any(|reload| {
+        removal.window.since < reload.window.until && writes[reload.value].window.since < value.window.since
+    })
 }
 
 /// The time in which a removal takes effect on the members that are present.

@@ -112,6 +112,20 @@ fn a_default_load_undoes_only_a_removal_whose_tombstone_is_collected() {
 }
 
 #[test]
+fn a_value_returns_with_a_loaded_key_only_if_it_is_later_and_an_absent_member_has_it() {
+    for (crashed, is_shadowed, loaded, found, claim) in [
+        (1, true, 0, 1, "held-value"),
+        (0, true, 0, 1, NO_REVIVAL),
+        (1, false, 0, 1, NO_REVIVAL),
+        (1, true, 1, 0, NO_REVIVAL),
+    ] {
+        let mut writes = acknowledged(&[(1, Set), (2, Set), (30, Expire), (40, Set)]);
+        writes[3] = Write { value: loaded, is_reload: true, is_shadowed, ..writes[3].clone() };
+        assert_eq!(verdict_on(&config(32), &crashes(crashed), &writes, (100, Some(found))), claim);
+    }
+}
+
+#[test]
 fn a_backup_revives_only_what_a_fallback_replica_had_just_stored() {
     for (replicas, written, copied, claim) in [
         (2, 48, 49, "fallback-backup"),
