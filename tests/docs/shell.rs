@@ -92,9 +92,10 @@ fn command(blocks: &[Block], directory: &Path, first_port: u16) -> Command {
     bash
 }
 
-/// Slow blocks need the caller's toolchain and cache. They must not get MAKEFLAGS, which could override PORT and DIR.
+/// Slow blocks need the caller's toolchain and cache. They must not get MAKEFLAGS, which could override PORT and DIR,
+/// or the variables that describe this test's package: `ring` watches those, so Cargo would rebuild everything.
 fn is_inherited(name: &str) -> bool {
-    !name.starts_with("VIOLET_") && name != "MAKEFLAGS"
+    !["VIOLET_", "MAKEFLAGS", "CARGO_MANIFEST_", "CARGO_PKG_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Keeps each command on its line of the page, so that the trace has the page's line numbers.
