@@ -64,10 +64,10 @@ class Verdicts(unittest.TestCase):
         self.assertEqual({*SPEED_FINDING.findall(source)}, {*SPEED_FINDING.pattern.split("|")})
 
     def test_the_conformance_check_still_words_a_format_skip_so(self):
-        self.assertIn(f'skip("{NOT_IN_FORMAT}")', (ROOT / "testclient/src/check/stages/mod.rs").read_text())
+        self.assertIn(f'skip("{NOT_IN_FORMAT}")', (ROOT / "testclient/src/check/stages.rs").read_text())
 
     def test_each_scenario_is_a_step_and_each_target_exists(self):
-        names = re.findall(r'^ +name: "(\S+)",$', (ROOT / "testclient/src/endure/mod.rs").read_text(), re.MULTILINE)
+        names = re.findall(r'^ +name: "(\S+)",$', (ROOT / "testclient/src/endure.rs").read_text(), re.MULTILINE)
         self.assertEqual({*names, "many-keys"}, {"upgrade", *SCENARIOS.split()})
         for step in STEPS:
             for target in (step.make or step.name).split()[0], step.builds or "build":

@@ -13,7 +13,7 @@ mod comparison;
 mod diff;
 mod differential;
 mod episodes;
-#[path = "../../../src/server/admin/profile/names.rs"]
+#[path = "../../src/server/admin/profile/names.rs"]
 mod graph_names;
 mod groups;
 mod index;

@@ -30,7 +30,7 @@ use crate::table::Table;
 use crate::verdict::{Tone, Verdict};
 
 /// The style sheet of reports and their charts.
-pub const STYLE: &str = include_str!("style.css");
+pub const STYLE: &str = include_str!("html/style.css");
 
 /// A run's chart of rate and latency with its events, for a page that has this style sheet. It needs no script.
 pub fn timeline_chart(result: &RunResult) -> String {
@@ -61,7 +61,7 @@ pub fn page(results: &[(String, RunResult)]) -> String {
 }
 
 fn framed(title: &str, body: &str) -> String {
-    Page { title, style: STYLE, script: include_str!("script.js"), has_pictures: false }.with(body)
+    Page { title, style: STYLE, script: include_str!("html/script.js"), has_pictures: false }.with(body)
 }
 
 fn article(name: &str, result: &RunResult) -> String {

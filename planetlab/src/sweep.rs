@@ -17,7 +17,7 @@ use crate::remote::{Fleet, interrupt, print_failures};
 use crate::when;
 
 const PLAN_NAME: &str = "sweep";
-const PLAN: &str = include_str!("plan.toml");
+const PLAN: &str = include_str!("sweep/plan.toml");
 /// The default sizes begin with the default replica count. A smaller cluster does less work per write.
 pub const HOSTS_FIRST: usize = 3;
 const CLIENTS_MAX: i64 = 1_024;
