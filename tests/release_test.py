@@ -60,7 +60,8 @@ class Verdicts(unittest.TestCase):
         self.check(Verdict.FAILED, 2, wrong, foreign_cpu=0.5)
 
     def test_the_scenarios_still_word_their_speed_findings_so(self):
-        source = "".join(path.read_text() for path in (ROOT / "testclient/src/endure").rglob("*.rs"))
+        paths = [ROOT / "testclient/src/endure.rs", *(ROOT / "testclient/src/endure").rglob("*.rs")]
+        source = "".join(path.read_text() for path in paths)
         self.assertEqual({*SPEED_FINDING.findall(source)}, {*SPEED_FINDING.pattern.split("|")})
 
     def test_the_conformance_check_still_words_a_format_skip_so(self):

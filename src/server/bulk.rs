@@ -27,7 +27,7 @@ use crate::metrics::{Metric, Sheet};
 use crate::net::acceptor::unproven::Standing;
 use crate::net::acceptor::{ACCEPTS_A_ROUND_MAX, Acceptor};
 use crate::outbox::BulkAsk;
-use crate::peer::bulk::{BulkKey, NONCE_BYTES};
+use crate::peer::bulk::BulkKey;
 use crate::requests::access::Credential;
 use crate::system::clock::Clock;
 use crate::time::{Duration, Instant};
@@ -36,8 +36,6 @@ use asking::Asking;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 pub(super) use node_plane::NodePlane;
-use rand::TryRng;
-use rand::rngs::SysRng;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -269,13 +267,6 @@ impl Tools {
         self.tokens_given += 1;
         Token(self.tokens_given)
     }
-}
-
-/// A random nonce for a handshake. `None` if the system's generator fails, which fails the connection.
-pub(super) fn new_nonce() -> Option<[u8; NONCE_BYTES]> {
-    let mut nonce = [0; NONCE_BYTES];
-    SysRng.try_fill_bytes(&mut nonce).ok()?;
-    Some(nonce)
 }
 
 /// Whether a connection can go on at once.

@@ -6,16 +6,17 @@ pub(crate) mod channel;
 mod client_socket;
 pub(crate) mod connections;
 pub(crate) mod drain;
+pub(crate) mod gossip_inlet;
 pub(crate) mod ingress;
 pub(crate) mod job;
 mod job_size;
 mod kept_buffers;
 pub(crate) mod listener;
+pub(crate) mod stream_sender;
 pub(crate) mod tcp_clients;
 mod worker;
 
 use crate::config::{Config, Lanes, Switch};
-use crate::control_plane::controller::GossipInlet;
 use crate::metrics::Metrics;
 use crate::net::batch::{Batch, BatchPool};
 use crate::net::own_addresses::OwnAddresses;
@@ -23,15 +24,16 @@ use crate::net::sockets::SendSockets;
 use crate::net::transport::{Means, Receiver, Sender};
 use crate::node::memory;
 use crate::outbox::Outbox;
-use crate::persistence::readers::ReadQueue;
 use crate::time::Instant;
-use crate::{Clock, bulk, cores, join, spawn};
+use crate::{Clock, cores, join, spawn};
 use alarm::Alarm;
 use channel::JobChannel;
 use connections::Connections;
 use crossbeam_utils::sync::Unparker;
+use gossip_inlet::GossipInlet;
+use stream_sender::StreamSender;
 use ingress::Ingress;
-use job::{DataPlane, Runner, Shared};
+use job::{DataPlane, ReadQueue, Runner, Shared};
 use kept_buffers::{Allowance, Lease};
 use listener::policy::Policy;
 use listener::{Listener, Load, Yielding};
@@ -49,7 +51,7 @@ pub(super) struct Storage {
     pub(super) disk: Unparker,
     pub(super) backups: Unparker,
     pub(super) readers: Option<ReadQueue>,
-    pub(super) streams: Option<bulk::Streams>,
+    pub(super) streams: Option<StreamSender>,
     pub(super) connections: Option<Arc<Connections>>,
     pub(super) kept_buffers: Allowance,
 }

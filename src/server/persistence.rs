@@ -4,4 +4,5 @@ pub(crate) mod backups;
 pub mod data;
 pub(crate) mod disk;
 pub(crate) mod free_space;
+pub(crate) mod progress;
 pub(crate) mod readers;

@@ -1,7 +1,8 @@
-//! What the operating system gives this process: time, CPU, memory, file descriptors and the page cache.
+//! What the operating system gives this process: time, CPU, memory, file descriptors, the page cache and random numbers.
 
 pub(crate) mod cgroup;
 pub(crate) mod clock;
 pub(crate) mod descriptors;
 pub(crate) mod page_cache;
+pub(crate) mod random;
 pub(crate) mod time_slice;

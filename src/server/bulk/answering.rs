@@ -11,7 +11,8 @@
 //! work, so that clients that wait for a slow disk delay no member.
 
 use super::pipe::Pipe;
-use super::{BulkPlane, End, Tools, Turn, new_nonce};
+use super::{BulkPlane, End, Tools, Turn};
+use crate::system::random::new_nonce;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::net::acceptor;

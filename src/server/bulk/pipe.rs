@@ -4,7 +4,7 @@
 //! than the next thing needs, so a side that stops reading leaves the rest to the kernel, whose flow
 //! control stops the sender. With TLS it reads at most one record ahead.
 
-use super::new_nonce;
+use crate::system::random::new_nonce;
 use super::{End, SCRATCH_BYTES, Tools};
 use crate::ids::MemberId;
 use crate::metrics::Metric;

@@ -13,12 +13,11 @@ use super::{Bulk, Identity, Times, Tools, WAKER};
 use crate::data_plane::job::{Runner, Shared};
 use crate::ids::MemberId;
 use crate::node::Node;
-use crate::outbox::Outbox;
+use crate::data_plane::stream_sender::StreamSender;
 use crate::time::{Duration, Instant};
 use inbound::Inbound;
 use mio::{Events, Poll, Waker};
 use outbound::Outbound;
-use parking_lot::Mutex;
 use socket2::TcpKeepalive;
 use std::collections::BTreeSet;
 use std::io;
@@ -42,47 +41,28 @@ enum Arrival {
     Frame(Vec<u8>),
 }
 
-/// The handle through which other threads reach the thread that drives the frame streams.
-#[derive(Clone)]
-pub(crate) struct Streams(Arc<Common>);
-
-struct Common {
-    node: Arc<Node>,
-    waker: Arc<Waker>,
-    /// The members whose links have something to do.
-    due: Mutex<BTreeSet<MemberId>>,
+/// The handle through which the bulk thread passes connections and frames to the stream thread.
+pub(crate) struct Streams {
+    pub(crate) sender: StreamSender,
     arrivals: flume::Sender<(MemberId, Arrival)>,
 }
 
 /// The stream thread's poll and receiving channel, until the thread starts.
 pub(crate) struct Inputs {
-    common: Arc<Common>,
+    node: Arc<Node>,
+    waker: Arc<Waker>,
+    sender: StreamSender,
     poll: Poll,
     arrivals: flume::Receiver<(MemberId, Arrival)>,
 }
 
 impl Streams {
     pub(crate) fn new(node: Arc<Node>) -> io::Result<(Self, Inputs)> {
-        let (poll, (sender, arrivals)) = (Poll::new()?, flume::bounded(ARRIVALS_MAX));
+        let (poll, (arrivals, arrivals_end)) = (Poll::new()?, flume::bounded(ARRIVALS_MAX));
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-        let common = Arc::new(Common { node, waker, due: Mutex::default(), arrivals: sender });
-        Ok((Self(Arc::clone(&common)), Inputs { common, poll, arrivals }))
-    }
-
-    /// Queues what an outbox has for a member's stream.
-    pub(crate) fn send<'a>(
-        &self,
-        now: Instant,
-        to: MemberId,
-        records: impl Iterator<Item = &'a [u8]>,
-        outbox: &Outbox,
-    ) {
-        records.for_each(|record| self.0.node.enqueue(now, to, record, outbox));
-        let mut due = self.0.due.lock();
-        if due.insert(to) && due.len() == 1 {
-            drop(due);
-            self.wake();
-        }
+        let sender = StreamSender::new(Arc::clone(&node), Arc::clone(&waker));
+        let streams = Self { sender: sender.clone(), arrivals };
+        Ok((streams, Inputs { node, waker, sender, poll, arrivals: arrivals_end }))
     }
 
     pub(super) fn adopt(&self, from: MemberId, pipe: Pipe) {
@@ -95,13 +75,8 @@ impl Streams {
 
     fn hand_over(&self, from: MemberId, arrival: Arrival) {
         // What finds no room is lost, and its sender retries.
-        let _ = self.0.arrivals.send_timeout((from, arrival), ARRIVAL_WAIT_MAX);
-        self.wake();
-    }
-
-    fn wake(&self) {
-        // A failed wake-up only delays the work until the thread's sleep is over.
-        let _ = self.0.waker.wake();
+        let _ = self.arrivals.send_timeout((from, arrival), ARRIVAL_WAIT_MAX);
+        self.sender.wake();
     }
 }
 
@@ -114,7 +89,7 @@ impl Inputs {
         data_plane: Arc<Shared>,
     ) -> io::Result<Bulk> {
         let (node, waker, stop) =
-            (Arc::clone(&self.common.node), Arc::clone(&self.common.waker), Arc::<AtomicBool>::default());
+            (Arc::clone(&self.node), Arc::clone(&self.waker), Arc::<AtomicBool>::default());
         let tools = Tools::new(&self.poll, identity, runner.clock, node.metrics().sheet(), Times::default())?;
         let is_stopping = Arc::clone(&stop);
         let run = move || self.run(Driver { node, runner, tools }, &data_plane, &is_stopping);
@@ -146,7 +121,7 @@ impl Inputs {
             driver.runner.log_events(&*driver.node);
             driver.runner.flush();
             data_plane.wake_for(|| driver.node.next_deadline());
-            due.append(&mut self.common.due.lock());
+            self.sender.take_due(&mut due);
             if SWEEP_EVERY <= driver.tools.now().since(swept_at) {
                 swept_at = driver.tools.now();
                 due.extend(outbound.members());

@@ -7,6 +7,7 @@
 use crate::bulk::BulkLine;
 use crate::control::Control;
 use crate::data_plane::channel::JobChannel;
+use crate::data_plane::gossip_inlet::PassedOn;
 use crate::data_plane::job::{Runner, Shared};
 use crate::ids::OwnAddress;
 use crate::is_gossip;
@@ -17,7 +18,7 @@ use crate::net::transport::Receiver;
 use crate::node::Node;
 use crate::outbox::{Datagram, Outbox};
 use crate::time::{Duration, Instant};
-use mio::{Events, Poll, Token, Waker};
+use mio::{Events, Poll, Token};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,8 +30,6 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 const BATCHES_A_ROUND_MAX: usize = 512;
 /// Slots of the gossip batch. Gossip is rare, and each slot can take 64 KiB.
 pub(crate) const BATCH_SLOTS: usize = 4;
-/// The capacity of the gossip queue from the listener to the controller, used when the lane is shared.
-const FRAMES_PASSED_ON_MAX: usize = 256;
 /// Shortest time between two ticks, so that a deadline that stays due cannot turn into a busy loop.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// The token of the gossip socket.
@@ -47,41 +46,6 @@ pub(crate) enum Command {
     Seeds { addresses: Vec<SocketAddr>, is_complete: bool },
     /// End the thread.
     Stop,
-}
-
-/// A gossip frame that the listener found on the shared lane.
-#[derive(Debug)]
-pub(crate) struct PassedOn {
-    from: SocketAddr,
-    received_at: Instant,
-    bytes: Box<[u8]>,
-}
-
-/// The sending end of the gossip queue from the listener to the controller.
-#[derive(Clone, Debug)]
-pub(crate) struct GossipInlet {
-    frames: flume::Sender<PassedOn>,
-    waker: Arc<Waker>,
-}
-
-impl GossipInlet {
-    /// Creates the queue, and returns its sending and receiving ends.
-    pub(crate) fn new(waker: Arc<Waker>) -> (Self, flume::Receiver<PassedOn>) {
-        let (frames, end) = flume::bounded(FRAMES_PASSED_ON_MAX);
-        (Self { frames, waker }, end)
-    }
-
-    /// Copies a frame to the controller. This allocates; gossip is rare.
-    pub(crate) fn pass_on(&self, datagram: &Datagram<'_>, outbox: &Outbox) {
-        let Datagram { from, received_at, bytes, .. } = *datagram;
-        if self.frames.try_send(PassedOn { from, received_at, bytes: bytes.into() }).is_err() {
-            outbox.count(Metric::GossipDatagrams);
-            outbox.count(Metric::GossipRejected);
-            return;
-        }
-        // A failed wake-up only delays the frame until the controller's sleep is over.
-        let _ = self.waker.wake();
-    }
 }
 
 /// The controller's state.

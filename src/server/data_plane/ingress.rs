@@ -7,7 +7,7 @@
 
 use super::channel::count_arrival;
 use super::job::{DataPlane, Runner};
-use crate::control_plane::controller::GossipInlet;
+use super::gossip_inlet::GossipInlet;
 use crate::is_gossip;
 use crate::metrics::Metric;
 use crate::net::batch::Batch;

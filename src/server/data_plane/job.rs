@@ -6,7 +6,7 @@
 use super::channel::Job;
 use super::connections::{Connections, Entry, Scratch};
 use super::kept_buffers::Lease;
-use crate::bulk::Streams;
+use super::stream_sender::StreamSender;
 use crate::events::Event;
 use crate::logging::{log_format, request_log, stderr};
 use crate::metrics::Metric;
@@ -15,7 +15,6 @@ use crate::net::transport::Sender;
 use crate::node::Node;
 use crate::outbox::Send;
 use crate::outbox::{Bundling, Datagram, Destination, Outbox};
-use crate::persistence::readers::ReadQueue;
 use crate::system::clock::Clock;
 use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
@@ -153,6 +152,9 @@ impl Shared {
     }
 }
 
+/// The queue to the threads that read values from the disk; `None` ends one of them.
+pub(crate) type ReadQueue = crossbeam_channel::Sender<Option<crate::outbox::ColdRead>>;
+
 /// Runs the core on one thread: that thread's outbox, and the sockets to empty it by.
 pub(crate) struct Runner {
     pub(crate) clock: Clock,
@@ -167,7 +169,7 @@ pub(crate) struct Runner {
     /// Set with `values=disk`.
     pub(crate) readers: Option<ReadQueue>,
     /// Takes the messages for the members' streams.
-    pub(crate) streams: Option<Streams>,
+    pub(crate) streams: Option<StreamSender>,
     /// The TCP clients.
     pub(crate) connections: Option<Arc<Connections>>,
     pub(crate) scratch: Scratch,

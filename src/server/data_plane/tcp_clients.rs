@@ -6,7 +6,7 @@
 use super::client_socket::ClientSocket;
 use super::connections::{Connections, Entry, FIRST_CONNECTION, INDEX_BITS, Readiness};
 use super::drain::Drain;
-use crate::bulk::new_nonce;
+use crate::system::random::new_nonce;
 use crate::config::{Config, TlsMode};
 use crate::credentials::{Credentials, Incident};
 use crate::memcached::Connection;

@@ -34,7 +34,7 @@ use crate::node::Node;
 use crate::node::disk::{DiskPlane, Restored, Start};
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::spawn;
-use crate::startup::heartbeat::ReportingSlots;
+use crate::persistence::progress::ReportingSlots;
 use crate::system::clock::Clock;
 use crate::system::page_cache;
 use crate::time::{Duration, Instant};

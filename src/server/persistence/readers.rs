@@ -4,7 +4,7 @@
 //! device's queue full. Invariant: no other thread on the request path reads from the disk.
 
 use super::data::open_file;
-use crate::data_plane::job::{Runner, Shared};
+use crate::data_plane::job::{ReadQueue, Runner, Shared};
 use crate::log::slot_name;
 use crate::metrics::Metric;
 use crate::node::{COLD_READS_MAX, Node};
@@ -12,7 +12,7 @@ use crate::outbox::ColdRead;
 use crate::spawn;
 use crate::system::descriptors::open_slots_max;
 use crate::system::page_cache;
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
@@ -74,9 +74,6 @@ impl OpenSlots {
         }
     }
 }
-
-/// The queue of reads; `None` ends one reader.
-pub(crate) type ReadQueue = Sender<Option<ColdRead>>;
 
 pub(crate) fn queue() -> (ReadQueue, Receiver<Option<ColdRead>>) {
     crossbeam_channel::bounded(COLD_READS_MAX)

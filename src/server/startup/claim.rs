@@ -2,7 +2,8 @@
 //!
 //! Invariant: nothing in the data directory is modified.
 
-use super::heartbeat::{HeartbeatSender, ReportingSlots};
+use super::heartbeat::HeartbeatSender;
+use crate::persistence::progress::ReportingSlots;
 use crate::config::Config;
 use crate::control::claim::{ASK_EVERY, Claim, Refusal};
 use crate::node::Boot;

@@ -4,12 +4,10 @@
 
 use crate::config::Config;
 use crate::control::heartbeat::Heartbeat;
-use crate::log::Slots;
 use crate::node::Boot;
 use crate::startup;
 use crate::system::clock::Clock;
 use crate::time::{Duration, Instant};
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
 /// The interval between DNS lookups of the seeds, well below the default `forget-after-ms`. A shorter replay starts no
@@ -47,31 +45,6 @@ impl HeartbeatSender {
             // A failed send is the same as a lost datagram.
             let _ = socket.send_to(&bytes, to);
         }
-    }
-}
-
-/// Slots that report each completed read as progress.
-pub(crate) struct ReportingSlots<'a> {
-    pub(crate) slots: &'a mut dyn Slots,
-    pub(crate) on_read: &'a dyn Fn(),
-}
-
-impl Slots for ReportingSlots<'_> {
-    fn count(&self) -> u32 {
-        self.slots.count()
-    }
-
-    fn read(&mut self, slot: u32, bytes: usize, read: &mut Vec<u8>) -> io::Result<()> {
-        self.slots.read(slot, bytes, read).inspect(|()| (self.on_read)())
-    }
-
-    fn read_page(&mut self, slot: u32, at: usize, page: &mut [u8]) -> bool {
-        (self.on_read)();
-        self.slots.read_page(slot, at, page)
-    }
-
-    fn prepare(&mut self, slot: u32) {
-        self.slots.prepare(slot);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Builds the node and replays its log, which it repairs if necessary. If the data does not fit, it tries again in ways that need less memory.
 
-use super::heartbeat::ReportingSlots;
+use crate::persistence::progress::ReportingSlots;
 use crate::config::Config;
 use crate::control::{Control, Planes};
 use crate::log::{Damage, Geometry, Log, ReplayError, SEGMENT_BYTES, Slots, Superseded};

@@ -6,7 +6,7 @@ use super::{is_full, report};
 use crate::log::{PAGE_BYTES, RepairPlan, SEGMENT_BYTES, Slots, slot_name};
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::persistence::data::{DataError, Files, damaged_files, open_file};
-use crate::startup::heartbeat::ReportingSlots;
+use crate::persistence::progress::ReportingSlots;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;

@@ -1,0 +1,12 @@
+//! Random numbers from the operating system.
+
+use crate::peer::bulk::NONCE_BYTES;
+use rand::TryRng;
+use rand::rngs::SysRng;
+
+/// A random nonce for a handshake. `None` if the system's generator fails, which fails the connection.
+pub(crate) fn new_nonce() -> Option<[u8; NONCE_BYTES]> {
+    let mut nonce = [0; NONCE_BYTES];
+    SysRng.try_fill_bytes(&mut nonce).ok()?;
+    Some(nonce)
+}
