@@ -11,8 +11,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use violet::sim::command::Request;
-use violet::sim::record::Record;
-use violet::sim::{many, report};
+use violet::sim::report;
+use violet::sim::report::record::Record;
+use violet::sim::runs::many;
 
 /// The flag that limits the time of a recorded run.
 pub fn budget_flag() -> Arg {

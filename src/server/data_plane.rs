@@ -31,7 +31,6 @@ use channel::JobChannel;
 use connections::Connections;
 use crossbeam_utils::sync::Unparker;
 use gossip_inlet::GossipInlet;
-use stream_sender::StreamSender;
 use ingress::Ingress;
 use job::{DataPlane, ReadQueue, Runner, Shared};
 use kept_buffers::{Allowance, Lease};
@@ -42,6 +41,7 @@ use mio::{Poll, Waker};
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use stream_sender::StreamSender;
 use tcp_clients::TcpClients;
 use worker::{Splitter, UdpInput, Worker};
 

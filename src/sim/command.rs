@@ -1,15 +1,15 @@
 //! The command line of the simulator: its flags, what they mean, and the command that repeats a run.
 
-use super::Bugs;
-use super::features::Draw;
-use super::host::Hold;
-use super::profile::FaultProfile;
-use super::size::Size;
-use super::swarm::{Options, Run};
-use super::timeline::Timeline;
+use crate::Bugs;
 use crate::config::Consistency;
+use crate::faults::features::Draw;
+use crate::faults::profile::FaultProfile;
+use crate::faults::size::Size;
 use crate::log::Geometry;
+use crate::runs::swarm::{Options, Run};
 use crate::time::Duration;
+use crate::world::host::Hold;
+use crate::world::timeline::Timeline;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -308,8 +308,8 @@ fn mode_flag(options: &Options) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::swarm;
     use super::*;
+    use crate::runs::swarm;
 
     fn read(line: &str) -> Request {
         // Without the program's name: the subcommand stands for it.

@@ -2,16 +2,21 @@
 //!
 //! Invariant: the schedule depends only on the seed and the options of the run.
 
+pub mod fault_log;
+pub mod features;
 mod network;
+pub mod profile;
+pub mod release;
+pub mod size;
 pub mod strict;
 
 pub use network::LONG_PARTITION;
 
-use super::host::{DiskState, Host, ReadFaults, State};
-use super::profile::{FaultProfile, Variant};
-use super::world::World;
+use crate::faults::profile::{FaultProfile, Variant};
 use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
+use crate::world::World;
+use crate::world::host::{DiskState, Host, ReadFaults, State};
 use violet_link::Rng;
 
 /// A fault or an operator action that is applied to the simulated world.

@@ -7,11 +7,15 @@
 //!
 //! Scripts count an `exception` only for a read that would have failed without it.
 
-use super::checker::Coverage;
-use super::command;
-use super::faults::Tally;
-use super::oracle::UsageTotals;
-use super::swarm::{Options, Run};
+pub mod record;
+pub mod reproduction;
+pub mod trace;
+
+use crate::checks::checker::Coverage;
+use crate::checks::oracle::UsageTotals;
+use crate::command;
+use crate::faults::Tally;
+use crate::runs::swarm::{Options, Run};
 use crate::sorted::CompactSort;
 use crate::time::Duration;
 use std::collections::BTreeMap;

@@ -20,9 +20,9 @@ use violet_client::{Format, Key, Operation, Request, Value};
 use violet_core::node::Node;
 use violet_core::outbox::{Bundling, Datagram, Outbox};
 use violet_sim::Bugs;
-use violet_sim::host::Plan;
-use violet_sim::network::{Place, quiet};
 use violet_sim::world::World;
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::{Place, quiet};
 
 use crate::Wanted;
 use crate::paths::{id_of, key_of, name_of};

@@ -12,10 +12,11 @@ use violet_base::time::Instant;
 use violet_client::Key;
 use violet_core::memcached::{Connection, Context, Options, Room};
 use violet_core::outbox::{Bundling, ColdRead, Datagram};
-use violet_sim::host::{Host, Plan, Plane, Process};
-use violet_sim::network::{Place, quiet};
+use violet_sim::Bugs;
+use violet_sim::checks::convergence;
 use violet_sim::world::World;
-use violet_sim::{Bugs, convergence};
+use violet_sim::world::host::{Host, Plan, Plane, Process};
+use violet_sim::world::network::{Place, quiet};
 
 use crate::cluster::{BETWEEN, Row, SETTLE, TOLD_AFTER};
 

@@ -414,7 +414,7 @@ fn a_simulation_goes_on_where_it_was_stopped() {
     std::fs::write(&file, stopped.replace(build, "build: another")).expect("written");
     let (status, anew) = said(&mut run(&["--each-mood"]));
     assert!(status == Some(0) && anew.contains("is from another build, starting over"), "{anew}");
-    let all = format!("\n{} seeds, 0 failed\n", violet::sim::profile::FaultProfile::ALL.len());
+    let all = format!("\n{} seeds, 0 failed\n", violet::sim::faults::profile::FaultProfile::ALL.len());
     assert!(anew.contains(&all), "{anew}");
     assert!(text().contains("--profile busy: 1\n") && !text().contains("--profile calm: 1-"), "{}", text());
     assert!(directory.path().join("seeds.txt.old").exists());

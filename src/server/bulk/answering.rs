@@ -12,7 +12,6 @@
 
 use super::pipe::Pipe;
 use super::{BulkPlane, End, Tools, Turn};
-use crate::system::random::new_nonce;
 use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::net::acceptor;
@@ -22,6 +21,7 @@ use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
 use crate::requests::access::Credential;
 use crate::system::descriptors::{self, Port};
+use crate::system::random::new_nonce;
 use crate::time::{Duration, Instant};
 use mio::Token;
 use mio::net::TcpStream;

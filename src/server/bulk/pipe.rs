@@ -4,7 +4,6 @@
 //! than the next thing needs, so a side that stops reading leaves the rest to the kernel, whose flow
 //! control stops the sender. With TLS it reads at most one record ahead.
 
-use crate::system::random::new_nonce;
 use super::{End, SCRATCH_BYTES, Tools};
 use crate::ids::MemberId;
 use crate::metrics::Metric;
@@ -12,6 +11,7 @@ use crate::peer::STREAMED_FRAMES;
 use crate::peer::bulk::Hello;
 use crate::peer::bulk::{BULK_MAGIC, Conversation, Fault, Heard};
 use crate::peer::stream::STREAM_MAGIC;
+use crate::system::random::new_nonce;
 use crate::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Token};

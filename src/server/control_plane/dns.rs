@@ -76,9 +76,9 @@ fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<
 mod tests {
     use super::*;
     use violet_sim::Bugs;
-    use violet_sim::host::Plan;
-    use violet_sim::network::quiet;
     use violet_sim::world::World;
+    use violet_sim::world::host::Plan;
+    use violet_sim::world::network::quiet;
 
     #[test]
     fn the_list_is_read_again_only_while_something_is_missing() {

@@ -6,8 +6,8 @@
 //! With a shared lane all gossip arrives here; with steered lanes, only what GRO has put behind a frame of the same member.
 
 use super::channel::count_arrival;
-use super::job::{DataPlane, Runner};
 use super::gossip_inlet::GossipInlet;
+use super::job::{DataPlane, Runner};
 use crate::is_gossip;
 use crate::metrics::Metric;
 use crate::net::batch::Batch;

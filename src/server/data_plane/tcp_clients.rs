@@ -6,7 +6,6 @@
 use super::client_socket::ClientSocket;
 use super::connections::{Connections, Entry, FIRST_CONNECTION, INDEX_BITS, Readiness};
 use super::drain::Drain;
-use crate::system::random::new_nonce;
 use crate::config::{Config, TlsMode};
 use crate::credentials::{Credentials, Incident};
 use crate::memcached::Connection;
@@ -14,6 +13,7 @@ use crate::metrics::Metric;
 use crate::net::acceptor::{self, ACCEPTS_A_ROUND_MAX, Acceptor, BACKLOG, Shortage};
 use crate::outbox::Outbox;
 use crate::system::descriptors::Port;
+use crate::system::random::new_nonce;
 use crate::time::{Duration, Instant};
 use mio::event::Event;
 use mio::net::TcpStream;

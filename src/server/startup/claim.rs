@@ -3,13 +3,13 @@
 //! Invariant: nothing in the data directory is modified.
 
 use super::heartbeat::HeartbeatSender;
-use crate::persistence::progress::ReportingSlots;
 use crate::config::Config;
 use crate::control::claim::{ASK_EVERY, Claim, Refusal};
 use crate::node::Boot;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::JOINED_BYTES_MAX;
 use crate::persistence::data;
+use crate::persistence::progress::ReportingSlots;
 use crate::system::clock::Clock;
 use std::cell::RefCell;
 use std::net::UdpSocket;

@@ -1,6 +1,5 @@
 //! Builds the node and replays its log, which it repairs if necessary. If the data does not fit, it tries again in ways that need less memory.
 
-use crate::persistence::progress::ReportingSlots;
 use crate::config::Config;
 use crate::control::{Control, Planes};
 use crate::log::{Damage, Geometry, Log, ReplayError, SEGMENT_BYTES, Slots, Superseded};
@@ -11,6 +10,7 @@ use crate::node::metadata::persisted_state::PersistedState;
 use crate::node::{Boot, Node, memory};
 use crate::persistence::data::{self, DataError};
 use crate::persistence::disk::{Disk, Opening, repair};
+use crate::persistence::progress::ReportingSlots;
 use crate::system::clock::Clock;
 use crate::warn;
 use std::path::Path;

@@ -3,10 +3,10 @@
 //! Invariant: every fault that is added here also ends, like those of the profile.
 
 use super::{Fault, Faults, pick};
-use crate::sim::host::State;
-use crate::sim::profile::{FaultProfile, Variant};
-use crate::sim::world::World;
+use crate::faults::profile::{FaultProfile, Variant};
 use crate::time::{Duration, Instant};
+use crate::world::World;
+use crate::world::host::State;
 use violet_link::Rng;
 
 /// How often an ambush looks for a new layout, and for how long.

@@ -6,16 +6,16 @@ mod leases;
 mod statistics;
 mod wide_area;
 
+use crate::Bugs;
 use crate::config::{Config, RecordFormat};
+use crate::host::Plan;
 use crate::log::Geometry;
 use crate::memcached::{Buffers, Connection, Context, Options, Room};
 use crate::metrics::Metric;
+use crate::network::quiet;
 use crate::outbox::Outbox;
-use crate::sim::Bugs;
-use crate::sim::host::Plan;
-use crate::sim::network::quiet;
-use crate::sim::world::World;
 use crate::time::{Duration, Instant};
+use crate::world::World;
 use violet_link::Settings;
 
 const STRICT: &str = "consistency=strict data=yes";

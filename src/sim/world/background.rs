@@ -4,10 +4,10 @@
 
 use super::World;
 use super::events::Event;
-use crate::sim::fault_log::Window;
-use crate::sim::floors::Flush;
-use crate::sim::host::State;
+use crate::checks::floors::Flush;
+use crate::faults::fault_log::Window;
 use crate::time::{Duration, Instant};
+use crate::world::host::State;
 
 /// Steady writes of new keys.
 #[derive(Clone, Copy, Debug)]

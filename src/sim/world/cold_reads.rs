@@ -3,8 +3,8 @@
 use super::World;
 use super::events::Event;
 use crate::outbox::ColdRead;
-use crate::sim::host::{Plane, State};
 use crate::time::{Duration, Instant};
+use crate::world::host::{Plane, State};
 
 /// How often a read is offered to a paused process.
 const OFFER_EVERY: Duration = Duration::from_millis(5);

@@ -3,6 +3,7 @@
 //! Invariant: inspection does not change what is sent.
 
 use super::BEGIN;
+use crate::checks::history::History;
 use crate::ids::{Form, MemberId};
 use crate::metrics::Metric;
 use crate::outbox::Lane;
@@ -10,8 +11,7 @@ use crate::peer::fragments::{Reassembled, Reassembly};
 use crate::peer::message::batched::SlotEntry;
 use crate::peer::{GroupEntry, Message, PEER_MAGIC, is_encrypted, peek, peek_body};
 use crate::requests::strict::message::Body;
-use crate::sim::history::History;
-use crate::sim::host::{Host, Process};
+use crate::world::host::{Host, Process};
 use std::borrow::Cow;
 use std::net::SocketAddr;
 

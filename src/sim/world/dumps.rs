@@ -1,15 +1,15 @@
-//! `dump` and `load` of the keys that the [oracle](crate::sim::oracle) checks, by the bulk requests of `violet-client`. The
+//! `dump` and `load` of the keys that the [oracle](crate::checks::oracle) checks, by the bulk requests of `violet-client`. The
 //! `restore` of a snapshot sends the same requests as `load`.
 //!
 //! The client takes its placement from one node, and reaches every running node whose TCP is not blocked.
 //! Deliberately not here: strict mode, items with a TTL, and new versions for records from before a wipeout or an eviction.
 
 use super::World;
+use crate::checks::oracle::{Reply, Verb, Write};
 use crate::config::Durability;
 use crate::ids::{MemberId, Version};
-use crate::sim::host::{Host, State};
-use crate::sim::oracle::{Reply, Verb, Write};
 use crate::time::Duration;
+use crate::world::host::{Host, State};
 use std::collections::BTreeMap;
 use violet_client::members::dump_writer::item_of;
 use violet_client::members::import::{self, NodeStatus, Outcome};

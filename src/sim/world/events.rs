@@ -4,8 +4,8 @@ use super::background::Stream;
 use super::bulk::Ask;
 use super::cold_reads::Read;
 use super::snapshots::Taker;
-use crate::sim::host::Plane;
 use crate::time::Instant;
+use crate::world::host::Plane;
 use std::net::SocketAddr;
 
 #[derive(Debug)]

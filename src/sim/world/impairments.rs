@@ -3,11 +3,11 @@
 //! Invariant: the fault log has a node as out for as long as it has such a disk or has withdrawn.
 
 use super::World;
+use crate::faults::fault_log::{Outage, OutageKind, Strain, Window};
 use crate::peer::{HANDOVERS_SINCE, RECORD_QUERIES_SINCE};
-use crate::sim::fault_log::{Outage, OutageKind, Strain, Window};
-use crate::sim::host::{DiskState, Host, Preemption, State};
-use crate::sim::network::Place;
 use crate::time::{Duration, Instant};
+use crate::world::host::{DiskState, Host, Preemption, State};
+use crate::world::network::Place;
 
 /// A running controller takes a step within this time.
 const STEP_MAX: Duration = Duration::from_millis(200);

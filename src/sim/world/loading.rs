@@ -3,9 +3,9 @@
 use super::World;
 use super::datagrams::damaged;
 use super::events::Event;
-use crate::sim::host::{Host, REPLAY_STEP};
-use crate::sim::network::Place;
 use crate::time::Duration;
+use crate::world::host::{Host, REPLAY_STEP};
+use crate::world::network::Place;
 
 impl World {
     /// Each later process of a machine takes this long to replay its log.

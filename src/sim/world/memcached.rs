@@ -6,12 +6,12 @@ use super::World;
 use super::datagrams::note_message;
 use super::events::Event;
 use crate::cluster::link::streamed_message;
+use crate::load::item_load::{ItemLoad, STEP_EVERY};
+use crate::load::verbs::{self, VerbLoad};
 use crate::memcached::{Connection, Context, Options, Room};
 use crate::outbox::{Bundling, Destination, Send};
-use crate::sim::host::{Handler, Host, Plane, State};
-use crate::sim::item_load::{ItemLoad, STEP_EVERY};
-use crate::sim::verbs::{self, VerbLoad};
 use crate::time::{Duration, Instant};
+use crate::world::host::{Handler, Host, Plane, State};
 
 /// How often a connection checks whether its paused node or held thread has resumed.
 const PAUSE_POLL: Duration = Duration::from_millis(10);

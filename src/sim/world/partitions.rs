@@ -3,11 +3,11 @@
 //! Invariant: the monitor only reads the nodes, so it does not change the trace.
 
 use super::World;
+use crate::faults::fault_log::{Partition, Window};
 use crate::node::Node;
-use crate::sim::fault_log::{Partition, Window};
-use crate::sim::host::{Host, State};
-use crate::sim::network::Place;
 use crate::time::{Duration, Instant};
+use crate::world::host::{Host, State};
+use crate::world::network::Place;
 use std::collections::BTreeSet;
 
 /// The resolution of the recorded stages.

@@ -5,13 +5,13 @@
 
 use super::World;
 use super::events::Event;
+use crate::checks::checker::{self, Violation};
+use crate::checks::convergence;
+use crate::checks::history::{Action, Op, OpId, Seen};
+use crate::faults::fault_log::Partition;
 use crate::ids::Version;
-use crate::sim::checker::{self, Violation};
-use crate::sim::convergence;
-use crate::sim::fault_log::Partition;
-use crate::sim::history::{Action, Op, OpId, Seen};
-use crate::sim::host::Host;
 use crate::time::{Duration, Instant};
+use crate::world::host::Host;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;

@@ -7,10 +7,10 @@ use super::tcp::{Direction, Transmission};
 use super::{Event, World};
 use crate::cluster::link::{StreamEvent, StreamStep};
 use crate::ids::MemberId;
-use crate::sim::host::{Host, Plane, State};
-use crate::sim::network::Place;
-use crate::sim::trace;
+use crate::report::trace;
 use crate::time::Duration;
+use crate::world::host::{Host, Plane, State};
+use crate::world::network::Place;
 use std::collections::{BTreeMap, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
 

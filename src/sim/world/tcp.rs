@@ -4,8 +4,8 @@
 //! other connections. Everything else waits at the sender, in order.
 
 use super::{Event, World};
-use crate::sim::network::Place;
 use crate::time::{Duration, Instant};
+use crate::world::network::Place;
 use std::collections::{BTreeMap, VecDeque};
 
 /// What a connection puts in the queue of its link at once.

@@ -78,7 +78,8 @@ impl Deployment {
         fs::write(files.join("violet.toml"), config.stdout).context(failed)?;
         fs::write(files.join("client.key"), trial.random.bytes(32)).context(failed)?;
         fs::write(files.join("wrong.key"), trial.random.bytes(32)).context(failed)?;
-        let small_buffers = held_back::build(&directory, "small_buffers", include_str!("locked_down/small_buffers.c"))?;
+        let small_buffers =
+            held_back::build(&directory, "small_buffers", include_str!("locked_down/small_buffers.c"))?;
         let mut settings = trial.options.settings.clone();
         settings.push(format!("config={}", files.join("violet.toml").display()));
         let addresses: Vec<SocketAddr> =

@@ -6,11 +6,12 @@ use super::table::{Feature, Mode};
 use violet::config::Config;
 use violet::ids::Version;
 use violet::metrics::Metric;
-use violet::sim::client::{Client, ClientProfile};
-use violet::sim::host::{Host, Plan};
-use violet::sim::network::quiet;
+use violet::sim::Bugs;
+use violet::sim::checks::convergence;
 use violet::sim::world::World;
-use violet::sim::{Bugs, convergence};
+use violet::sim::world::client::{Client, ClientProfile};
+use violet::sim::world::host::{Host, Plan};
+use violet::sim::world::network::quiet;
 use violet::time::Duration;
 use violet_client::{Format, Key, RetryPolicy};
 

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::config::{Consistency, Durability};
+use crate::host::DiskState;
 use crate::ids::MemberId;
-use crate::sim::host::DiskState;
 use violet_client::members::paging::Summary;
 use violet_client::members::snapshot::{self, Refusal};
 

@@ -1,9 +1,9 @@
 //! Client streams and limited reads: the two ways for a value that does not fit a packet.
 
 use super::*;
+use crate::host::CLIENT_KEY;
 use crate::memcached::{Connection, Context, Options, Room};
 use crate::peer::RETIRED_REPLIES_SINCE;
-use crate::sim::host::CLIENT_KEY;
 use violet_client::wire::batch::{self, pieces};
 use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use violet_client::wire::session::NOT_PROTOBUF;

@@ -1,0 +1,95 @@
+//! Generated scripts: a few nodes, a few writes and overlapping faults, checked by the [oracle](crate::checks::oracle).
+//!
+//! A seed draws a `Plan`, which is rendered as an ordinary [script](crate::runs::script) and played. A plan that fails is shrunk.
+//! For a new kind of step, add a `Step` and its commands in `plan.rs`, and a row to `KINDS` in `draw.rs`.
+//!
+//! Invariant: the text of a script determines its run and its verdict, so `violet sim --script` repeats both.
+
+mod cluster;
+mod draw;
+mod plan;
+mod shrink;
+
+pub use cluster::Cluster;
+
+use crate::checks::checker::{Findings, Violation};
+use crate::checks::oracle::{Reply, UsageTotals};
+use crate::faults::Tally;
+use crate::faults::profile::FaultProfile;
+use crate::runs::many::catch_panic;
+use crate::runs::script::{self, Played};
+use crate::runs::swarm::{Options, Run};
+use crate::world::{BEGIN, World};
+
+/// The script of a seed.
+#[must_use]
+pub fn script_of(options: &Options, profile: FaultProfile) -> String {
+    draw::plan(options, profile).render()
+}
+
+/// Plays the script of a seed.
+#[must_use]
+pub fn run(options: &Options, profile: FaultProfile) -> Run {
+    let plan = draw::plan(options, profile);
+    let blank = Run::blank(options.seed, profile, plan.cluster.nodes, plan.cluster.features.clone());
+    let is_short = plan.cluster.is_short() && !plan.cluster.is_strict();
+    let play = |text: &str, is_traced| match catch_panic(|| script::run(text, options.bugs, is_traced)) {
+        Ok(Ok(Played { transcript, world: Some(world) })) => {
+            Run { script: transcript, ..sum_up(world, blank.clone(), is_short) }
+        }
+        Ok(played) => panic!("a generated script is invalid: {:?}\n{text}", played.err()),
+        Err(story) => {
+            let violations = vec![Violation { claim: "nothing panics", story }];
+            Run {
+                script: text.into(),
+                findings: Findings { violations, ..Findings::default() },
+                ..blank.clone()
+            }
+        }
+    };
+    let claim_of = |run: &Run| run.findings.violations.first().map(|violation| violation.claim);
+    let mut run = play(&plan.render(), options.is_traced);
+    match claim_of(&run) {
+        None => run.script.clear(),
+        Some(claim) if options.shrinks => {
+            let shrunk = shrink::shrink(plan, |text| claim_of(&play(text, false)) == Some(claim));
+            run.script = play(&shrunk.render(), false).script;
+        }
+        Some(_) => {}
+    }
+    run
+}
+
+fn sum_up(world: World, blank: Run, is_short: bool) -> Run {
+    let count = |names: &[&str]| {
+        world.journal.iter().filter(|(_, line)| names.iter().any(|it| line.starts_with(it))).count() as u64
+    };
+    let writes = || world.checked.writes.values().flatten();
+    Run {
+        counts: world.network.counts(),
+        tally: Tally {
+            pauses: count(&["pause"]),
+            crashes: count(&["crash", "terminate", "restore"]),
+            power_cuts: count(&["power"]),
+            disks_lost: count(&["disk"]),
+            splits: count(&["partition", "cut"]),
+            joins: count(&["join"]),
+            leaves: count(&["leave"]),
+            ..Tally::default()
+        },
+        datagrams: world.datagrams,
+        simulated: world.now.since(BEGIN),
+        trace_hash: world.trace_hash(),
+        findings: Findings {
+            ops: writes().count() + world.checked.reads,
+            unanswered: writes().filter(|write| write.reply == Reply::Unknown).count(),
+            pruned: world.prune_audit.checked,
+            script_reads: world.checked.reads,
+            exceptions: UsageTotals::of_script(&world.checked.usage, is_short),
+            evictions: world.history.floors.evictions,
+            violations: world.violations,
+            ..Findings::default()
+        },
+        ..blank
+    }
+}

@@ -1,0 +1,158 @@
+//! The cases of the sweep: each combination of a mode, a fault and its length.
+
+use crate::time::Duration;
+use crate::world::World;
+use crate::world::network::quiet;
+use std::collections::BTreeSet;
+
+/// One more than the replicas, so that requests are forwarded and there is a fallback replica.
+pub(super) const NODES: usize = 4;
+/// The member that has the fault, unless all have it.
+const VICTIM: usize = 1;
+
+/// The name and the settings of each mode.
+const MODES: [(&str, &str); 3] =
+    [("default", ""), ("strict", "consistency=strict"), ("ramcloud", "backups=2")];
+const LOSS_PERCENTS: [u8; 5] = [10, 30, 50, 80, 100];
+const DELAYS_MS: [u64; 3] = [20, 100, 400];
+const LENGTHS_MS: [u64; 4] = [200, 600, 1_000, 3_000];
+
+/// Where a fault is. The links of clients never have one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    /// The links to the victim.
+    Inbound,
+    /// The links from the victim.
+    Outbound,
+    /// The victim, or its links in both directions.
+    One,
+    All,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    Loss { percent: u8 },
+    Delay { ms: u64 },
+    SlowFsync { ms: u64 },
+    Pause,
+}
+
+/// One fault in one mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Case {
+    mode: (&'static str, &'static str),
+    fault: Fault,
+    scope: Scope,
+    pub(super) length: Duration,
+}
+
+impl Case {
+    /// The cases whose names have all these words. `loss` also matches `loss=50%`.
+    #[must_use]
+    pub fn matching(words: &str) -> Vec<Self> {
+        let mut faults = Vec::new();
+        for scope in [Scope::Inbound, Scope::Outbound, Scope::All] {
+            faults.extend(LOSS_PERCENTS.map(|percent| (Fault::Loss { percent }, scope)));
+        }
+        for scope in [Scope::One, Scope::All] {
+            faults.extend(DELAYS_MS.map(|ms| (Fault::Delay { ms }, scope)));
+            faults.extend(DELAYS_MS.map(|ms| (Fault::SlowFsync { ms }, scope)));
+        }
+        faults.push((Fault::Pause, Scope::One));
+        let mut cases = Vec::new();
+        for mode in MODES {
+            for &(fault, scope) in &faults {
+                cases.extend(LENGTHS_MS.map(|ms| Self {
+                    mode,
+                    fault,
+                    scope,
+                    length: Duration::from_millis(ms),
+                }));
+            }
+        }
+        cases.retain(|case| words.split_whitespace().all(|word| case.has_word(word)));
+        cases
+    }
+
+    /// The words of all names, sorted.
+    #[must_use]
+    pub fn words() -> Vec<String> {
+        let names = Vec::from_iter(Self::matching("").iter().map(Self::to_string));
+        BTreeSet::from_iter(names.iter().flat_map(|name| name.split(' ')))
+            .into_iter()
+            .map(Into::into)
+            .collect()
+    }
+
+    fn has_word(self, word: &str) -> bool {
+        self.to_string().split(' ').any(|own| own == word || own.split('=').next() == Some(word))
+    }
+
+    /// The same case with total packet loss; `None` for other faults.
+    pub(super) fn with_total_loss(self) -> Option<Self> {
+        matches!(self.fault, Fault::Loss { .. })
+            .then_some(Self { fault: Fault::Loss { percent: 100 }, ..self })
+    }
+
+    pub(super) fn affects(self, node: usize) -> bool {
+        node == VICTIM || self.scope == Scope::All
+    }
+
+    /// The script that starts the cluster. Requests wait for fsyncs only where those are the fault.
+    pub(super) fn cluster(self, seed: u64) -> String {
+        let durability = if matches!(self.fault, Fault::SlowFsync { .. }) { "durability=sync" } else { "" };
+        format!("nodes {NODES} seed={seed} data=yes {} {durability}\nrest", self.mode.1)
+    }
+
+    /// Starts or ends the fault.
+    pub(super) fn switch(self, world: &mut World, is_on: bool) {
+        match self.fault {
+            Fault::Loss { percent } => {
+                self.change_links(world, &format!("loss={}%", percent * u8::from(is_on)))
+            }
+            Fault::Delay { ms } if is_on => self.change_links(world, &format!("delay={ms}ms")),
+            Fault::Delay { .. } => {
+                self.change_links(world, &format!("delay={}us", quiet().delay.as_micros()))
+            }
+            Fault::SlowFsync { ms } => {
+                for node in (0..NODES).filter(|node| self.affects(*node)) {
+                    world.hosts[node].fsync_delay = Duration::from_millis(ms * u64::from(is_on));
+                }
+            }
+            Fault::Pause if is_on => world.pause(VICTIM),
+            Fault::Pause => world.resume(VICTIM),
+        }
+    }
+
+    fn change_links(self, world: &mut World, change: &str) {
+        let all = Vec::from_iter(0..NODES);
+        let (all, victim) = (&all[..], &[VICTIM][..]);
+        let links = match self.scope {
+            Scope::Inbound => vec![(all, victim)],
+            Scope::Outbound => vec![(victim, all)],
+            Scope::One => vec![(all, victim), (victim, all)],
+            Scope::All => vec![(all, all)],
+        };
+        for (from, to) in links {
+            world.network.change_between(from, to, change).expect("the change is valid");
+        }
+    }
+}
+
+impl std::fmt::Display for Case {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let fault = match self.fault {
+            Fault::Loss { percent } => format!("loss={percent}%"),
+            Fault::Delay { ms } => format!("delay={ms}ms"),
+            Fault::SlowFsync { ms } => format!("fsync={ms}ms"),
+            Fault::Pause => "pause".into(),
+        };
+        let scope = match self.scope {
+            Scope::Inbound => "in",
+            Scope::Outbound => "out",
+            Scope::One => "one",
+            Scope::All => "all",
+        };
+        write!(out, "{} {fault} {scope} {}ms", self.mode.0, self.length.as_millis())
+    }
+}
