@@ -43,8 +43,6 @@ pub struct HybridClock {
     /// Local times and the offset from then on, oldest first. A leaf lock.
     steps: Mutex<Vec<(Instant, i64)>>,
     writer: u64,
-    /// Injected bug: the writer under which versions are counted up, whatever the time is.
-    reused: std::sync::OnceLock<u64>,
 }
 
 /// How this node's clock compares with the others.
@@ -59,7 +57,7 @@ pub struct ClockHealth {
 }
 
 /// Ascending versions that the clock assigns to no other caller.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ReservedVersions {
     times: std::ops::Range<u64>,
     writer: u64,
@@ -88,20 +86,9 @@ impl HybridClock {
         }
     }
 
-    /// Injected bug: starts from the same time, with the same writer, at every start.
-    pub fn reuse(&self, from: u64, writer: u64) {
-        self.last.store(from, Ordering::Relaxed);
-        self.reused.get_or_init(|| writer);
-    }
-
     /// The next version.
     #[inline]
     pub fn next(&self, now: Instant) -> Version {
-        if crate::inject::IS_ENABLED
-            && let Some(writer) = self.reused.get()
-        {
-            return Version { time: self.last.fetch_add(1, Ordering::Relaxed) + 1, writer: *writer };
-        }
         let now = self.latest(now).as_nanos();
         let step = |last: u64| (last + 1).max(now);
         Version {
@@ -113,9 +100,6 @@ impl HybridClock {
     /// Reserves versions for a batch, so that workers contend for the clock once per batch. A writer must check that each is
     /// later than the record that it replaces.
     pub fn reserve(&self, now: Instant, count: usize) -> ReservedVersions {
-        if crate::inject::IS_ENABLED && self.reused.get().is_some() {
-            return ReservedVersions::default();
-        }
         let (now, count) = (self.latest(now).as_nanos(), count as u64);
         let first_after = |last: u64| (last + 1).max(now);
         let last =

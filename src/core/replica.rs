@@ -196,9 +196,7 @@ impl Replica {
     /// Drops all records and hints, and rejects versions up to `floor` from now on. A witnessed write stays until its
     /// coordinator sends it, as evidence that it preceded the wipeout.
     pub fn wipe(&self, floor: Version) {
-        if !inject!(self, misses_ignore_wipeouts) {
-            self.proofs.note_gaps_in_all();
-        }
+        self.proofs.note_gaps_in_all();
         self.wipe_floor.fetch_max(floor.time, Ordering::AcqRel);
         if let Some(log) = &self.log {
             log.note_wiped(floor.time);

@@ -157,8 +157,6 @@ pub struct Reassembly {
     evicted: u64,
     bytes: usize,
     given_up: u64,
-    /// An injected bug: parity is used undecoded in place of the missing fragment.
-    pub takes_spares_for_parts: bool,
 }
 
 impl Reassembly {
@@ -190,9 +188,6 @@ impl Reassembly {
         let Some(holes) = whole.holes(shape) else { return Reassembled::Kept };
         for (group, hole) in &holes {
             whole.fill(shape, *group, *hole);
-            if crate::inject::IS_ENABLED && self.takes_spares_for_parts {
-                whole.copy(shape, shape.parts + group, *hole);
-            }
         }
         let recovered = !holes.is_empty();
         let mut bytes = std::mem::take(&mut whole.bytes);

@@ -92,8 +92,6 @@ pub struct Membership {
     dialled: SocketAddr,
     /// When each address was last dialled.
     dialled_at: VecMap<SocketAddr, Instant>,
-    /// An injected bug: this node dials absent members without taking turns with the others.
-    pub(crate) dials_alone: bool,
     compare_at: Instant,
     /// The index at which the next answer to a comparison begins. It rotates, because the whole list may not fit.
     next_record: usize,
@@ -132,7 +130,6 @@ impl Membership {
             timers: Timers::default(),
             dialled: first.copied().unwrap_or(me),
             dialled_at: VecMap::new(),
-            dials_alone: false,
             rng,
             born: now,
             first_start: name.generation,

@@ -173,7 +173,7 @@ impl Claim {
         now: Instant,
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) -> Option<Result<Identity, Refusal>> {
-        if let Some(refusal) = self.refusal.clone().filter(|_| !inject!(self, claims_ignore_clones)) {
+        if let Some(refusal) = self.refusal.clone() {
             return Some(Err(refusal));
         }
         if self.deadline <= now || (self.pending.is_empty() && self.holder.is_none()) {
@@ -231,9 +231,7 @@ impl Claim {
                     self.refusal = Some(Refusal::Clone { id, holder })
                 }
                 Origin::Setting => self.refusal = Some(Refusal::Taken { id, holder }),
-                Origin::Directory if self.is_strict && !inject!(self, strict_directories_are_renamed) => {
-                    self.refusal = Some(Refusal::Displaced { id, holder })
-                }
+                Origin::Directory if self.is_strict => self.refusal = Some(Refusal::Displaced { id, holder }),
                 Origin::Directory => self.next_candidate(now),
             };
         }
@@ -284,12 +282,12 @@ impl Claim {
         if self.has_met_old_release && identity.mode == IdMode::Available {
             identity.mode = IdMode::Derived;
         }
-        let is_in_use = identity.mode == IdMode::InUse || inject!(self, ids_diverge_in_mixed_clusters);
+        let is_in_use = identity.mode == IdMode::InUse;
         let keeps_id = match self.origin {
             _ if self.id == MemberId::of(self.address) || inject!(self, moved_nodes_get_new_ids) => false,
             Origin::Setting if self.has_met_old_release && !is_in_use => return Err(Refusal::NotUpgraded),
             Origin::Setting | Origin::Address(_) => true,
-            Origin::Directory if self.is_strict || inject!(self, sole_members_keep_ids) => true,
+            Origin::Directory if self.is_strict => true,
             Origin::Directory => is_in_use || (identity.mode == IdMode::Available && !self.is_standalone),
         };
         if keeps_id {

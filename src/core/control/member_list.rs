@@ -61,11 +61,7 @@ impl Control {
         tombstones.compact_sort_by_key(|(name, standing)| {
             (*standing == Standing::Retired, Reverse(name.generation))
         });
-        tombstones.truncate(if inject!(self.node.replica(), tombstones_are_not_persisted) {
-            0
-        } else {
-            FORGOTTEN_MAX
-        });
+        tombstones.truncate(FORGOTTEN_MAX);
         former.compact_sort_by_key(|(name, departure)| {
             (*departure == Departure::Left, Reverse(name.generation))
         });
@@ -84,15 +80,13 @@ impl Control {
 
     /// Restores the member list, except for what [`Self::list_dead_members`] adds.
     pub(super) fn recall_members(&mut self, now: Instant, persisted: &PersistedState) {
-        if !self.identity.is_split_off || inject!(self.node.replica(), separate_clusters_recall_members) {
+        if !self.identity.is_split_off {
             persisted.members().into_iter().for_each(|name| self.membership.recall(now, name));
             for name in persisted.forgotten() {
                 self.membership.apply_tombstone(now, name, Standing::Forgotten, &mut Vec::new());
             }
             // The simulator runs older releases by their frame version.
-            if FORMER_MEMBERS_SINCE <= self.key.newest()
-                && !inject!(self.node.replica(), former_members_are_not_recalled)
-            {
+            if FORMER_MEMBERS_SINCE <= self.key.newest() {
                 self.recall_former_members(now, persisted);
             }
         }
@@ -102,10 +96,7 @@ impl Control {
     }
 
     fn recall_former_members(&mut self, now: Instant, persisted: &PersistedState) {
-        if !inject!(self.node.replica(), outdated_tombstones_win) {
-            self.membership
-                .recall_generations(persisted.identity.iter().flat_map(StoredIdentity::last_names));
-        }
+        self.membership.recall_generations(persisted.identity.iter().flat_map(StoredIdentity::last_names));
         // A seed that never started has no record, and neither has a dead member in the log of an older release.
         let placed: VecSet<MemberId> = persisted.layouts().into_iter().flatten().collect();
         self.dead.replaced =
@@ -155,7 +146,6 @@ impl Control {
         self.dead.replaced.get(&id).is_some_and(|last| {
             self.membership.known().get(&id).is_none_or(|known| known.name.generation <= *last)
                 && self.peers.get(&id).is_none_or(|peer| peer.heard_at() == Instant::ZERO)
-                && !inject!(self.node.replica(), replaced_members_are_awaited)
         })
     }
 }

@@ -44,9 +44,6 @@ impl Notices {
 impl Control {
     /// Tells generation `start` of a process with this node's ID that this node is running.
     pub(super) fn tell_twin(&self, address: SocketAddr, start: Generation, outbox: &mut Outbox) {
-        if inject!(self.node.replica(), twins_are_ignored) {
-            return;
-        }
         let report = IdReport {
             refused: start,
             holder: Some(self.me.address),
@@ -67,9 +64,7 @@ impl Control {
             self.tell_twin(twin.address, twin.start, outbox);
             return false;
         }
-        is_alone
-            || (self.twin_notices.add(now, twin.start)
-                && !inject!(self.node.replica(), twins_with_members_stay))
+        is_alone || self.twin_notices.add(now, twin.start)
     }
 
     fn is_alone(&self) -> bool {

@@ -6,7 +6,6 @@
 //! Invariant: a lease is reported as won only if this transaction's conditional write has taken it.
 
 use super::{CONTENDED, Outcome, ttl_ms_of};
-use crate::replica::Replica;
 use crate::replica::tokens::ItemToken;
 use crate::requests::op::Extension;
 use crate::requests::shared::items::encoded;
@@ -140,12 +139,7 @@ impl Transaction {
     }
 
     /// Builds the transaction's next request.
-    pub(super) fn command<'a>(
-        &'a mut self,
-        replica: &Replica,
-        has_extensions: bool,
-        buffer: &'a mut Vec<u8>,
-    ) -> Command<'a> {
+    pub(super) fn command<'a>(&'a mut self, has_extensions: bool, buffer: &'a mut Vec<u8>) -> Command<'a> {
         self.has_extensions = has_extensions;
         let read = Command { name: &self.name, ..Command::default() };
         let touch = Command { verb: Verb::Touch, expiry: self.plan.touch.unwrap_or(Expiry::Keep), ..read };
@@ -158,7 +152,6 @@ impl Transaction {
                 buffer,
             ),
             Phase::Claim => lease.wrap(&touch_same, buffer),
-            Phase::Touch if inject!(replica, touches_ignore_the_token) => touch,
             Phase::Touch => touch_same,
             Phase::TouchAny if has_extensions => {
                 Extension { returns_value: true, ..Extension::default() }.wrap(&touch, buffer)
@@ -169,16 +162,9 @@ impl Transaction {
     }
 
     /// Handles the answer to the last request. Returns the answer for the client if the transaction has ended.
-    pub(super) fn on_answer(
-        &mut self,
-        replica: &Replica,
-        now: Instant,
-        has_extensions: bool,
-        answer: Answer,
-    ) -> Option<Answer> {
+    pub(super) fn on_answer(&mut self, now: Instant, has_extensions: bool, answer: Answer) -> Option<Answer> {
         let is_claim = matches!(self.phase, Phase::Create | Phase::Claim);
-        let is_misread = is_claim && inject!(replica, lost_claims_win_leases);
-        self.phase = match (self.phase, if is_misread { Status::Success } else { answer.status }) {
+        self.phase = match (self.phase, answer.status) {
             (Phase::Read, Status::Success) => {
                 self.item = answer.reply;
                 match self.plan.touch {

@@ -196,7 +196,7 @@ impl FloorExchange {
         let floors = eviction.floors();
         let may_be_older = (member.peer.is_guess() || member.peer.heard_at() == Instant::ZERO)
             && self.shared.refuses_older_clusters();
-        let notice = if self.is_strict || may_be_older || inject!(self.replica, syncs_ignore_the_floor) {
+        let notice = if self.is_strict || may_be_older {
             return;
         } else if self.link.speaks(&member.peer, SCOPED_FLOORS_SINCE) && !floors.is_empty() {
             Notice::Floors(FloorReport {
@@ -303,7 +303,6 @@ impl FloorExchange {
         let has_floor =
             self.replica.eviction.with_floors(|floors| floors.iter().any(|(_, floor)| ACTIVATED < floor));
         (!has_floor && wiped_at.max(self.replica.wiped_at()) == 0)
-            || inject!(self.replica, syncs_ignore_the_floor)
             || self.has_same_scope(&self.scope.lock(), member)
     }
 
@@ -387,7 +386,7 @@ impl FloorExchange {
                 merge.floor.max(eviction.flushed_at()).min(floor)
             } else {
                 floor
-            }) || inject!(self.replica, floors_fall_before_the_sweep)
+            })
         };
         let Some(merge) = scope.merge.take_if(is_swept) else { return };
         let had_floor = 0 < self.replica.emptied_at();

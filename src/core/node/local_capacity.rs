@@ -94,12 +94,8 @@ impl LocalCapacity {
     /// Offers unused record memory to the log buffer. The budget is not charged, so a loan cannot cause eviction, tombstone GC or a
     /// refusal. With `backups` the local log has no records, and needs none.
     pub(crate) fn lend_to_log(&self, now: Instant, loan: &mut Loan) {
-        let borrows = self.backup_copies == 0 && !inject!(self.replica, log_buffers_never_borrow);
-        let Some(log) = self.replica.local_log().filter(|_| borrows) else { return };
-        let now = if inject!(self.replica, log_buffers_borrow_forever) { Instant::ZERO } else { now };
-        let used_bytes =
-            if inject!(self.replica, log_buffers_borrow_used_memory) { 0 } else { self.budget.used_bytes() };
-        let memory_bytes = self.ceiling_bytes().saturating_sub(used_bytes) as u64;
+        let Some(log) = self.replica.local_log().filter(|_| self.backup_copies == 0) else { return };
+        let memory_bytes = self.ceiling_bytes().saturating_sub(self.budget.used_bytes()) as u64;
         // The other half is for what the buffered writes add: records in memory, and a larger reserve on disk.
         let bytes = memory_bytes.min(self.spare_disk_bytes(log)) as usize / 2;
         loan.review(now, log, bytes.min(self.budget.limit_bytes() / HEADROOM_SHARE));

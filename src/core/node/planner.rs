@@ -109,8 +109,7 @@ impl LayoutPlanner {
             };
             !is_lost(id) && view.index_of(id).is_some_and(is_staying)
         };
-        if !view.current().ids().iter().copied().any(stays) || inject!(self.replica, capacity_is_not_checked)
-        {
+        if !view.current().ids().iter().copied().any(stays) {
             return None;
         }
         let plan = view.current().planned(stays, replicas);

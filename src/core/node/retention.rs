@@ -134,8 +134,7 @@ impl Retention {
         }
         if !state.windows.is_empty() {
             // If this node was the isolated one, the others look synced at once, and it has yet to see their outdated values.
-            let has_synced =
-                self.link.member_status().full || inject!(self.replica, windows_close_before_own_sync);
+            let has_synced = self.link.member_status().full;
             let is_calm =
                 has_synced && turn.view.is_settled() && !self.member_reports.may_receive_leftovers(turn);
             state
@@ -238,7 +237,7 @@ impl Retention {
     /// does not crowd out writes. After a crash in between, the node copies it from the other replicas.
     pub(super) fn persist_all(&self) {
         let state = &mut *self.state.lock();
-        if !state.windows.is_empty() && !inject!(self.replica, compaction_drops_retained_tombstones) {
+        if !state.windows.is_empty() {
             self.log_windows(state);
             self.replica.retained.mark_all_unlogged();
             self.log_changes(state, NOTES_PER_TICK);

@@ -194,8 +194,7 @@ impl TombstoneGc {
         let untracked_until = self.replica.untracked_until().time();
         let mut early = self.early_gc.lock();
         early.awaits_handoff = awaits_handoff;
-        early.goes_by_age =
-            has_release_before(HANDOVERS_SINCE) || inject!(self.replica, tombstones_go_by_age);
+        early.goes_by_age = has_release_before(HANDOVERS_SINCE);
         early.expiries = if may_advance { due } else { early.expiries.min(due) };
         // Beside a release that cannot prune, `expiries` never advances, so the tombstones would stay for good.
         early.may_hurry_expiries = (!has_release_before(RECEIPTS_SINCE)
@@ -225,11 +224,6 @@ impl TombstoneGc {
 
     /// The earliest version time from which a reachable replica of the local partitions keeps tombstones.
     fn others_keep_from(&self, turn: &Turn<'_>) -> u64 {
-        if inject!(self.replica, tombstones_without_agreement)
-            || inject!(self.replica, tombstone_gc_ignores_peers)
-        {
-            return u64::MAX;
-        }
         let is_usable = |id| {
             let index = turn.view.index_of(id);
             index.is_some_and(|index| turn.view.is_usable(index, turn.now, turn.suspect_after))
@@ -240,9 +234,6 @@ impl TombstoneGc {
     /// The GC horizon by this node's own knowledge. It precedes `hint-keep-s` and the departure of every member that may
     /// return with its data, and does not advance during a handoff.
     fn tombstones_from(&self, turn: &Turn<'_>) -> Instant {
-        if inject!(self.replica, tombstones_without_agreement) {
-            return self.expired_before(turn.now);
-        }
         let removed_before = self.clock.time_at(turn.now - self.metadata.absence_max());
         let handoff = Instant::from_nanos(self.replica.tombstones_from()).max(removed_before);
         let due = self.expired_before(turn.now).min(self.first_departure(turn));

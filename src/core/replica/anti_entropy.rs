@@ -225,7 +225,7 @@ impl AntiEntropy {
                     partner.tallying.was_apart = true;
                 }
                 partner.postponed_until.take_if(|_| status_of(turn, index).full);
-                if !turn.view.is_up(index) && !inject!(local.replica, repair_after_a_split_is_postponed) {
+                if !turn.view.is_up(index) {
                     partner.down_at = turn.now;
                 }
             }
@@ -287,9 +287,7 @@ impl AntiEntropy {
     pub fn pending_handoffs_to(&self, turn: &Turn<'_>, member: u16) -> usize {
         let (local, view) = (&self.local, turn.view);
         let is_over = |at: Instant| HANDOFF_TIMEOUT <= turn.now.since(at);
-        if local.states.restored_at().is_none_or(is_over)
-            || inject!(local.replica, restored_fallback_data_is_ignored)
-        {
+        if local.states.restored_at().is_none_or(is_over) {
             return 0;
         }
         let mut state = self.state.lock();
@@ -303,7 +301,7 @@ impl AntiEntropy {
         };
         let mut pending = local.replica.partitions_held();
         pending.retain(|partition| is_theirs(partition) && !has_it(partition));
-        if let Some(partner) = partner.filter(|_| !inject!(local.replica, awaited_handoffs_are_not_retried)) {
+        if let Some(partner) = partner {
             pending.iter().for_each(|partition| partner.retry_compare(*partition, HANDOFF_RETRY_AFTER));
         }
         pending.len()

@@ -48,12 +48,10 @@ impl Replica {
 
     /// Caches the result of reading `cold`, which is `None` after an I/O error.
     pub fn on_read(&self, partition: u16, key: &Key, cold: &ColdValue, bytes: Option<&[u8]>) {
-        let is_blind = inject!(self, stale_reads_are_installed);
         match bytes.filter(|bytes| cold.matches(bytes) || inject!(self, cold_reads_are_not_verified)) {
-            Some(bytes) => self.tiered().into_iter().for_each(|tiered| {
-                // The key may have another cold value by now.
-                tiered.install(partition, key, bytes, |now| now == cold || is_blind);
-            }),
+            Some(bytes) => {
+                self.tiered().into_iter().for_each(|tiered| tiered.install(partition, key, bytes, cold))
+            }
             None => self.on_failed_read(partition, key, cold),
         }
     }

@@ -15,8 +15,7 @@ pub(super) struct Allowance(AtomicUsize);
 impl Replica {
     /// Renews the allowance and continues to free the last dropped partition. Call it at the start of each controller tick.
     pub fn resume_drops(&self) {
-        let is_unbounded = inject!(self, drops_are_unbounded);
-        self.free_dropped(if is_unbounded { usize::MAX } else { self.limits().drops_per_tick });
+        self.free_dropped(self.limits().drops_per_tick);
     }
 
     /// Empties a partition that has been handed off. Returns `false`, and does nothing, if this tick's allowance is used up.

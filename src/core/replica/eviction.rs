@@ -214,9 +214,7 @@ impl Replica {
     }
 
     fn log_floor(&self) {
-        if let time @ ACTIVATED.. = self.eviction.floor()
-            && !inject!(self, floors_are_not_logged)
-        {
+        if let time @ ACTIVATED.. = self.eviction.floor() {
             self.note(&Entry::Floor { time });
         }
     }

@@ -171,9 +171,7 @@ impl Replica {
 
     /// Replaces an expired item by its tombstone, or drops it if that could be collected at once. Returns whether it is gone.
     fn bury(&self, partition: u16, key: &Key, version: Version) -> bool {
-        let is_first = if inject!(self, expiry_leaves_no_tombstone) {
-            self.engine.undo(partition, key, version)
-        } else if self.gc.collects_expiry(version.time) {
+        let is_first = if self.gc.collects_expiry(version.time) {
             self.purge(partition, key, version)
         } else {
             let tombstone = Record { version: expiry_of(version), ..Record::default() };

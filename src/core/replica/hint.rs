@@ -89,8 +89,6 @@ pub struct Hints {
     bytes_max: usize,
     /// A leaf lock.
     kept: Mutex<Kept>,
-    /// An injected bug: of two hints for one key, the one stored first stays.
-    pub keeps_older: std::sync::atomic::AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -125,12 +123,7 @@ impl Hints {
     /// An empty store that takes at most `bytes_max` from `budget`.
     #[must_use]
     pub fn new(budget: Arc<Budget>, bytes_max: usize) -> Self {
-        Self {
-            budget,
-            bytes_max,
-            kept: Mutex::default(),
-            keeps_older: std::sync::atomic::AtomicBool::new(false),
-        }
+        Self { budget, bytes_max, kept: Mutex::default() }
     }
 
     /// Keeps a write for an absent member, unless a newer one for that key is kept already; sets are
@@ -139,12 +132,6 @@ impl Hints {
     pub fn keep(&self, replica: MemberId, write: &Write<'_>) -> bool {
         let mut kept = self.kept.lock();
         let old = kept.by_replica.get(&replica).and_then(|queue| queue.hints.get(&write.key));
-        if crate::inject::IS_ENABLED
-            && old.is_some()
-            && self.keeps_older.load(std::sync::atomic::Ordering::Relaxed)
-        {
-            return true;
-        }
         let hint = match old {
             Some(old) => old.joined(write),
             None => Some(Hint::of(write)),

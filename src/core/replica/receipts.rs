@@ -136,9 +136,7 @@ impl Replica {
         book.sealed = before.max(checkpoint);
         let arrivals = self.engine.seal(book.sealed);
         book.needed = book.needed.max(arrivals.newest.plus(1));
-        for (partition, oldest) in
-            arrivals.late.into_iter().filter(|_| !inject!(self, late_values_are_covered))
-        {
+        for (partition, oldest) in arrivals.late {
             book.needed = book.needed.max(before.plus(1));
             changed
                 .extend(book.change(partition, |it| it.note_late(before, oldest, None)).then_some(partition));
@@ -181,14 +179,11 @@ impl Replica {
         );
         let mut new = Table::default();
         valid.iter().for_each(|it| new.insert(it.partition, it.theirs, until, is_fallback(it.partition)));
-        if let Some(statement) = statement.filter(|_| !inject!(self, receipts_are_not_inherited)) {
+        if let Some(statement) = statement {
             new.0.extend(statement.receipts_for(valid.iter().map(|it| it.partition)).limited_to(until));
             book.untracked_until = book.untracked_until.max(statement.untracked_until());
         }
         new.0.retain(|row| book.table.raise(row.clone()));
-        if inject!(self, fallback_receipts_displace_others) {
-            book.table.0.iter_mut().for_each(|row| row.is_expendable = false);
-        }
         book.untracked_until = book.untracked_until.max(book.table.trim());
         if !new.0.is_empty() {
             self.log_if_room(&mut book, &Note::Raised(new));
@@ -239,12 +234,9 @@ impl Replica {
         for (partition, oldest) in oldest {
             let source = source
                 .filter(|it| book.shares_loads_with(it, partition))
-                .and_then(|it| it.lineage(partition))
-                .filter(|_| !inject!(self, lineages_are_not_inherited));
+                .and_then(|it| it.lineage(partition));
             let differs = book.change(partition, |lineage| {
-                if !inject!(self, late_values_are_covered) {
-                    lineage.note_late(sealed, oldest, source);
-                }
+                lineage.note_late(sealed, oldest, source);
                 if let Some(source) = source.filter(|source| !lineage.descends_from(source))
                     && let Some(until) = self.oldest_value_after(partition, oldest)
                 {
@@ -293,8 +285,7 @@ impl Replica {
         let bound = |since| Some(book.lineage(partition).unchanged_since(since)).filter(|it| *it < since);
         // Only the next checkpoint reveals a late value between the previous one and `time`.
         let previous = Checkpoint::before(time);
-        let next = Some(previous.plus(1)).filter(|_| !inject!(self, late_values_hide_between_checkpoints));
-        next.into_iter().chain([previous]).filter_map(bound).map(Checkpoint::time).fold(time, u64::min)
+        [previous.plus(1), previous].into_iter().filter_map(bound).map(Checkpoint::time).fold(time, u64::min)
     }
 
     /// The checkpoint before which these receipts for another copy cover its values, if it has had the same late values as the

@@ -41,7 +41,7 @@ impl RecentPass {
             (records, bytes) = (records + size.records, bytes + size.live_bytes);
         }
         let is_long = 0 < records && replica.limits().long_listing <= listed;
-        (is_long && !inject!(replica, returns_list_all_keys)).then(|| Self {
+        is_long.then(|| Self {
             since: (current_until - MARGIN).as_nanos(),
             with_values: bytes / records <= STREAMED_RECORD_BYTES_MAX && replica.tiered().is_none(),
         })

@@ -68,12 +68,6 @@ impl Gc {
 impl Replica {
     /// Adopts new horizons, and collects some of the tombstones behind them.
     pub fn sweep(&self, horizons: Horizons) {
-        if inject!(self, tombstones_without_agreement) {
-            self.engine
-                .partitions_held()
-                .into_iter()
-                .for_each(|partition| self.engine.agree(partition, u64::MAX));
-        }
         let keeps_expiries = horizons.lacks_receipts
             && self.usage().by_kind[Tombstone::Expiry as usize]
                 < self.memory_bytes() / CAPACITY_PER_KEPT_TOMBSTONE;
@@ -193,7 +187,6 @@ impl Replica {
         let collect = |kind, horizon: &AtomicU64| 0 < self.collect(kind, horizon.load(Relaxed));
         let reclaim = || {
             !self.is_saturated()
-                && !inject!(self, expired_items_displace_data)
                 && (collect(Tombstone::Acknowledged, &self.gc.urgent_deletes)
                     || collect(Tombstone::Expiry, &self.gc.urgent_expiries)
                     || (has_items && self.bury_urgently(shard))
@@ -291,16 +284,6 @@ mod tests {
             replica.sweep(Horizons { urgent_expiries: u64::MAX, lacks_receipts: true, ..<_>::default() });
             assert_eq!(replica.usage().tombstones, if are_kept { count } else { 0 });
         }
-    }
-
-    #[test]
-    fn without_reclaiming_the_same_churn_fills_the_node() {
-        let replica = replica_with(5, false);
-        replica
-            .bugs
-            .get_or_init(|| crate::inject::Bugs { expired_items_displace_data: true, ..<_>::default() });
-        replica.expiry.set_now(ExpiryTime::Median(5));
-        assert!(!(1_000..40_000).all(|number| set(&replica, number, (2, 1), 100)));
     }
 
     #[test]

@@ -146,10 +146,8 @@ impl Pull {
                 transfer.began = Some((Match { partition, own, theirs }, tally));
             }
             transfer.began.take_if(|(began, _)| began.theirs != theirs);
-            if !inject!(replica, deleted_values_are_copied_back) {
-                transfer.deleted_until =
-                    replica.covers(partition, &statement).map_or(0, |it| it.time().saturating_sub(1));
-            }
+            transfer.deleted_until =
+                replica.covers(partition, &statement).map_or(0, |it| it.time().saturating_sub(1));
         }
         *(if self.first.is_none() { &mut self.first } else { &mut self.latest }) = Some(statement);
         Some(rest)
@@ -216,9 +214,7 @@ impl Pull {
     /// Decides on the next request.
     pub fn next_step(&mut self, replica: &Replica) -> Step {
         match self.plan_step(replica) {
-            Step::Done if self.recent.is_some() && !inject!(replica, recent_changes_end_pulls) => {
-                Step::Ask(self.begin_again())
-            }
+            Step::Done if self.recent.is_some() => Step::Ask(self.begin_again()),
             Step::Ask(request) if self.has_statements => Step::Ask(self.wrap(Purpose::Copy, &request)),
             step => step,
         }
@@ -443,9 +439,7 @@ impl Pull {
                 && !source.may_have_loaded_since(partition, key, retained.at)
                 && !replica.may_have_loaded_since(partition, key, retained.at)
         };
-        let was_deleted = time <= transfer.deleted_until
-            || (self.latest.as_ref().is_some_and(has_tombstone)
-                && !inject!(replica, deleted_values_are_copied_back));
+        let was_deleted = time <= transfer.deleted_until || self.latest.as_ref().is_some_and(has_tombstone);
         transfer.has_deleted_values |= was_deleted;
         was_deleted
     }

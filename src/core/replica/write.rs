@@ -60,13 +60,13 @@ impl Replica {
             // A conditional delete from before the wipeout has nothing left to delete.
             let outcome =
                 if only_if_present { WriteOutcome::Applied } else { WriteOutcome::BelowWipe(floor) };
-            if write.value.is_some() && !inject!(self, misses_ignore_wipeouts) {
+            if write.value.is_some() {
                 self.proofs.note_gap(partition);
             }
             return Ok((outcome, false));
         }
         let Write { version, value, form, request, .. } = *write;
-        if version.writer == 0 && !inject!(self, misses_ignore_wipeouts) {
+        if version.writer == 0 {
             // This tombstone stands for a write that its coordinator has lost, and that another replica may have.
             self.proofs.note_gap(partition);
         }
@@ -99,9 +99,7 @@ impl Replica {
             Written::Older { .. } => (WriteOutcome::Applied, self.removals.note(version, false)),
             Written::NoSpace => {
                 self.completeness.note_refused(version.time);
-                if !inject!(self, misses_ignore_refusals) {
-                    self.proofs.note_gap(partition);
-                }
+                self.proofs.note_gap(partition);
                 (WriteOutcome::NoSpace, false)
             }
         })
@@ -167,11 +165,10 @@ impl Replica {
             self.raise_floor(ACTIVATED);
         }
         // Checked after the write, because the sweep may have passed since any earlier check.
-        if write.version.time <= self.eviction.floor() && !inject!(self, evicted_writes_are_stored) {
+        if write.version.time <= self.eviction.floor() {
             self.engine.undo(partition, &write.key, write.version);
         }
         match (numbers::number_in(write), written) {
-            (Some(_), _) if inject!(self, numbers_are_not_kept) => {}
             (Some(number), Written::Stored { .. }) => self.numbers.insert(write.request.short(), number),
             (Some(number), Written::Older { .. }) => {
                 self.note_number(partition, write.request, write.version.time, number)

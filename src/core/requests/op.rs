@@ -16,6 +16,7 @@ pub(crate) use extension::{Extension, is_extended};
 pub(crate) use owned::OwnedOp;
 
 use crate::cluster::link::SMALL_BYTES_MAX;
+use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::{Key, Value};
@@ -29,6 +30,14 @@ pub(crate) struct Op<'a> {
     pub(crate) action: Action<'a>,
     /// The encoded request. Its hash identifies retries, and members forward it.
     pub(crate) datagram: &'a [u8],
+}
+
+impl Op<'_> {
+    /// The digest that identifies the operation and its retries. A local read does not need it.
+    #[inline(always)]
+    pub(crate) fn request_key(&self) -> RequestKey {
+        RequestKey::of(self.datagram)
+    }
 }
 
 /// What an operation asks for. Unlike the client's `Operation`, this is no public API and may gain variants.

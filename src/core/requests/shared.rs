@@ -40,7 +40,6 @@ pub use settings::Settings;
 use crate::clock::HybridClock;
 use crate::cluster::Turn;
 use crate::cluster::link::Link;
-use crate::ids::RequestKey;
 use crate::peer::Message;
 use crate::replica::Replica;
 use crate::replica::state::{ReplicaStates, Rules};
@@ -145,7 +144,7 @@ impl Shared {
 
     /// Whether this node is behind, so that timeouts and retries say nothing about members or the network.
     pub(crate) fn lags(&self, turn: &Turn<'_>) -> bool {
-        LAGS_FROM <= self.local_delay(turn) && !inject!(self.replica, own_lateness_is_blamed)
+        LAGS_FROM <= self.local_delay(turn)
     }
 
     /// While this node lags, keeps client retries from counting as lost bursts or as signs of NAT. Call it every tick.
@@ -170,17 +169,6 @@ impl Shared {
     /// A majority of the replicas.
     pub(super) fn majority(&self, turn: &Turn<'_>, replicas: usize) -> usize {
         turn.view.changed_replicas().unwrap_or(self.settings.replicas).min(replicas) / 2 + 1
-    }
-
-    /// The digest that identifies an operation and its retries. A local read does not need it.
-    #[inline(always)]
-    pub(super) fn request_key(&self, op: &Op<'_>) -> RequestKey {
-        match op.client.reply_to {
-            ReplyTo::BatchSlot { batch, .. } if inject!(self.replica, batches_are_one_request) => {
-                RequestKey(batch.into())
-            }
-            _ => RequestKey::of(op.datagram),
-        }
     }
 
     /// Counts and traces an operation that this node has received from `sender`.

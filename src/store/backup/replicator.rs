@@ -156,9 +156,6 @@ impl Replicator {
 
     /// No segment before this one is needed any more. The next digest says so, and then they are freed.
     pub fn release_before(&mut self, first: SegmentNumber) {
-        if inject!(self, segments_are_freed_early) {
-            return self.closed.free_before(first);
-        }
         self.is_retired |= self.first < first;
         self.first = self.first.max(first);
     }
@@ -281,9 +278,8 @@ impl Replicator {
             head.push(Kind::Entries, entries, Some(end));
             self.is_retired = self.settings.segment_bytes <= head.length() as usize;
         }
-        let needed = if self.settings.bugs.reads_are_not_confirmed { 0 } else { quorum };
         self.round
-            .take_if(|(stamp, end)| *end <= self.committed && needed <= head.confirmations(*stamp))
+            .take_if(|(stamp, end)| *end <= self.committed && quorum <= head.confirmations(*stamp))
             .is_some()
     }
 
@@ -304,9 +300,6 @@ impl Replicator {
             if previous.is_drained() {
                 self.rollover.on_closed();
             }
-        }
-        if inject!(self, heads_change_without_anchor) && 1 < self.head() {
-            self.rollover.on_anchor(self.head());
         }
         if matches!(self.rollover.step(), Step::Anchor | Step::Write) {
             self.previous = None;

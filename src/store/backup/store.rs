@@ -180,9 +180,6 @@ impl Store {
     /// Handles a chunk of a head, or a probe. Returns the answer, and whether to wake the disk thread.
     pub fn append(&mut self, now: Instant, append: &Append, chunk: &[u8]) -> (Ack, bool) {
         let Append { name, incarnation, at, stamp, wants_sync } = *append;
-        if inject!(self, restarted_backups_acknowledge) {
-            self.owner.backup.incarnation = incarnation;
-        }
         let ack = Ack {
             name,
             incarnation: self.owner.backup.incarnation,
@@ -322,7 +319,7 @@ impl Store {
 
     /// Fences a log and lists its copies.
     pub fn fence(&mut self, log: LogId, from: SegmentNumber) -> Inventory {
-        self.logs.entry(log).or_default().is_fenced = !inject!(self, backups_do_not_fence);
+        self.logs.entry(log).or_default().is_fenced = true;
         let mut copies =
             self.of_log(log, from..SegmentNumber::MAX).filter_map(|(name, copy)| self.describe(*name, copy));
         let page = copies.by_ref().take(COPIES_PER_PAGE).collect();
@@ -342,7 +339,7 @@ impl Store {
         let condition = match copy {
             Copy { is_closed: true, .. } => Condition::Closed,
             Copy { is_original: true, valid: None, is_torn, .. } if is_intact => {
-                if *is_torn && !inject!(self, torn_heads_are_trusted) {
+                if *is_torn {
                     Condition::Torn
                 } else {
                     Condition::Open

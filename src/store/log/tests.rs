@@ -358,9 +358,9 @@ fn a_full_disk_takes_what_replaces_something() {
 }
 
 /// Fills a disk, restarts, grows as far as longer values may, and overwrites one key many times. Returns whether writes never had to stop.
-fn keeps_writing_when_full(slots: u32, bugs: Bugs) -> bool {
+fn keeps_writing_when_full(slots: u32) -> bool {
     let (mut disk, now) = (Disk::small().with_slots(slots), Instant::ZERO);
-    let mut node = Node::start(&mut disk, now, 0, bugs).expect("a new disk");
+    let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
     let settle = |node: &mut Node, disk: &mut Disk| {
         (0..10_000).any(|_| !node.work(now, disk, false)) && !node.log.is_behind()
     };
@@ -385,13 +385,7 @@ fn keeps_writing_when_full(slots: u32, bugs: Bugs) -> bool {
 #[test]
 fn a_full_disk_of_any_size_keeps_room_for_compaction() {
     for slots in [2, 3, 5, 8, 16, 60] {
-        assert!(keeps_writing_when_full(slots, Bugs::default()), "{slots} slots");
-    }
-    for slots in [2, 60] {
-        assert!(
-            !keeps_writing_when_full(slots, Bugs { full_logs_keep_no_room: true, ..Bugs::default() }),
-            "{slots} slots"
-        );
+        assert!(keeps_writing_when_full(slots), "{slots} slots");
     }
 }
 
@@ -443,11 +437,7 @@ fn a_log_survives_running_out_of_space_at_any_page() {
 #[test]
 fn planted_bugs_are_found() {
     let none = Bugs::default();
-    let bugs = [
-        Bugs { slots_are_free_too_soon: true, ..none },
-        Bugs { segments_do_not_wait: true, ..none },
-        Bugs { loaded_log_is_assumed_durable: true, ..none },
-    ];
+    let bugs = [Bugs { slots_are_free_too_soon: true, ..none }, Bugs { segments_do_not_wait: true, ..none }];
     for bugs in bugs {
         let is_found = |seed| std::panic::catch_unwind(|| live(seed, 500, bugs)).is_err();
         assert!((0..20).any(is_found), "{bugs:?}");

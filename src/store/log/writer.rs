@@ -514,9 +514,7 @@ impl Writer {
 
     /// Plans the rewrite and fsync of the last pages. The slots that they declare free may be reused only after that.
     fn write_tail(&mut self) {
-        if let Some(Task::Write { slot, at, bytes }) = self.tail.take()
-            && !inject!(self, loaded_log_is_assumed_durable)
-        {
+        if let Some(Task::Write { slot, at, bytes }) = self.tail.take() {
             self.tasks.push_back((Task::Write { slot, at, bytes }, Then::Nothing));
             self.tasks.push_back((Task::Sync { slot }, Then::Nothing));
         }

@@ -5,7 +5,6 @@
 use super::Link;
 use super::sealing::{Route, Stamp, count_frames};
 use crate::cluster::{ClusterView, Member};
-use crate::inject;
 use crate::metrics::Metric;
 use crate::metrics::traffic::{FrameKind, Sent};
 use crate::outbox::{Bundling, Lane, Outbox, Staged};
@@ -106,7 +105,7 @@ impl Link {
             bytes += LENGTH_BYTES + body.len();
             let is_alike = stamp.status == first.status
                 && (first.sent_at..first.sent_at + SPAN_MAX).contains(&stamp.sent_at);
-            bytes <= bytes_max && (is_alike || inject!(self, bundles_renew_old_messages))
+            bytes <= bytes_max && is_alike
         };
         messages.iter().map(|staged| Entry::of(outbox, staged)).take_while(fits).count().max(1)
     }

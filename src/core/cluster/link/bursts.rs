@@ -9,7 +9,6 @@ mod members;
 use super::Link;
 use crate::cluster::Turn;
 use crate::events::Level;
-use crate::inject;
 use crate::outbox::Outbox;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
@@ -87,7 +86,7 @@ impl Link {
             self.set_loses_bursts(false);
             turn.outbox.say(Level::Info, "bursts", "trying UDP GSO again".into());
         }
-        if !bursts.are_on.load(Relaxed) || inject!(self, lost_bursts_go_unnoticed) {
+        if !bursts.are_on.load(Relaxed) {
             return;
         }
         let Some(to) = self.probe_bursts(turn).or_else(|| bursts.clients.review(turn.now)) else { return };

@@ -61,13 +61,12 @@ impl CpuLoad {
     }
 
     /// Whether the CPU is busy, and whether that has just changed.
-    pub(super) fn review(&self, now: Instant, has_hysteresis: bool) -> (bool, bool) {
+    pub(super) fn review(&self, now: Instant) -> (bool, bool) {
         let choice = &mut *self.choice.lock();
         let was_busy = choice.is_busy;
         if PERIOD <= now.since(choice.period_from) {
             let [prompt, queued] = self.counts.each_ref().map(|count| count.swap(0, Relaxed));
             choice.end_period(now, prompt + queued, queued);
-            choice.is_busy &= has_hysteresis || choice.was_queueing;
         }
         (choice.is_busy, choice.is_busy != was_busy)
     }

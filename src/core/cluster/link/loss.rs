@@ -5,7 +5,6 @@
 
 use super::Link;
 use crate::cluster::{Member, Peer, Turn};
-use crate::inject;
 use crate::outbox::{Bundling, Outbox};
 use crate::peer::message::answered::push_answered;
 use crate::peer::{Message, TRACKING_SINCE};
@@ -118,11 +117,7 @@ impl Link {
     pub fn on_frames_lost(&self, now: Instant, peer: &Peer, arrival_rate: u32) {
         let flow = &peer.flow;
         flow.loss.seen.set(now, peer);
-        if 0 < arrival_rate
-            && !flow.rtt.has_standing_queue()
-            && !peer.lateness.is_accused()
-            && !inject!(self, policers_are_ignored)
-        {
+        if 0 < arrival_rate && !flow.rtt.has_standing_queue() && !peer.lateness.is_accused() {
             flow.window.on_heavy_loss(now, arrival_rate.into(), peer.frames_sent());
         }
     }
@@ -157,7 +152,6 @@ impl Link {
         let loss @ Loss { seen, reported, meter, .. } = &peer.flow.loss;
         let has_gap = peer.check_loss(is_outage);
         let counts = (has_gap || loss.is_recent()).then(|| peer.frame_counts());
-        let socket_drops = if inject!(self, socket_drops_count_as_loss) { 0 } else { socket_drops };
         let arrival_rate = counts.map_or(0, |counts| meter.lock().review(now, counts, socket_drops));
         counts.into_iter().for_each(|counts| loss.sample(counts));
         loss.arrival_rate.store(arrival_rate, Relaxed);

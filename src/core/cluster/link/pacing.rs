@@ -73,7 +73,6 @@ impl Link {
     fn admits_under_load(&self, turn: &Turn<'_>, to: u16, demand: Demand) -> bool {
         let has_memory = self.common.queued_bytes.load(Relaxed) < QUEUED_BYTES_MAX * 3 / 4;
         !turn.is_usable(to)
-            || inject!(self, full_windows_admit_writes)
             || inject!(self, links_resend_blindly)
             || turn.view.member(to).peer.flow.admits(turn.now, demand, has_memory)
     }
@@ -101,7 +100,7 @@ impl Link {
     pub fn is_in_flight(&self, turn: &Turn<'_>, to: u16, id: PayloadId, renews: bool) -> bool {
         let peer = &turn.view.member(to).peer;
         peer.update_link(|state| {
-            if renews && !inject!(self, queued_messages_are_not_renewed) {
+            if renews {
                 state.stream.queue.renew(turn.now, id);
             }
             state.stream.queue.has(turn.now, id)
@@ -129,14 +128,14 @@ impl Link {
             || (flow.window_admits(true) && self.common.resends.take(turn.now, packets, leaves_reserve));
         flow.note_timeout();
         flow.resent.fetch_add(if may { packets } else { 0 }, Relaxed);
-        turn.outbox.note_resend(may && !inject!(self, retries_leave_in_bursts));
+        turn.outbox.note_resend(may);
         turn.outbox.count(if may { metric } else { Metric::ResendsDelayed });
         may
     }
 
     /// Whether to send a control request to a member now. Call it every tick for as long as the answer is needed.
     pub fn may_ask(&self, turn: &Turn<'_>, to: u16, topic: Topic) -> bool {
-        if inject!(self, control_requests_have_no_budget) || inject!(self, links_resend_blindly) {
+        if inject!(self, links_resend_blindly) {
             return true;
         }
         let peer = &turn.view.member(to).peer;
@@ -168,8 +167,7 @@ impl Link {
         {
             return if period.is_multiple_of(2) { Duration::MAX } else { Duration::ZERO };
         }
-        let (is_busy, has_changed) =
-            self.common.cpu_load.review(turn.now, !inject!(self, write_paths_oscillate));
+        let (is_busy, has_changed) = self.common.cpu_load.review(turn.now);
         turn.outbox.count_many(Metric::WritePathSwitches, has_changed.into());
         if is_busy { WIDE_AREA_FROM } else { Duration::ZERO }
     }

@@ -163,7 +163,6 @@ impl Link {
             Ok(next) => next,
             Err(step) => return step,
         };
-        let renewed_at = if inject!(self, queued_messages_never_expire) { now } else { slice.renewed_at };
         let millis = |since: Instant| u32::try_from(now.since(since).as_millis()).unwrap_or(u32::MAX);
         let part = Part {
             class: slice.header.payload.class,
@@ -171,13 +170,13 @@ impl Link {
             total_bytes: slice.total_bytes as u32,
             offset: slice.offset as u32,
             queued_ms: millis(slice.header.sent_at),
-            age_ms: millis(renewed_at),
+            age_ms: millis(slice.renewed_at),
             bytes: &slice.bytes,
         };
         let stamp = if has_parts {
             (peer.next_stream_sequence(), self.stamp(now))
         } else {
-            (peer.next_sequence(), self.stamp(renewed_at))
+            (peer.next_sequence(), self.stamp(slice.renewed_at))
         };
         out.clear();
         self.seal_into(member, is_encrypted, stamp, out, |out| {
@@ -206,8 +205,7 @@ impl Link {
 
     /// How long a message may wait without a renewal.
     pub(super) fn expires_after(&self) -> Duration {
-        let never = inject!(self, queued_messages_never_expire) || inject!(self, links_resend_blindly);
-        if never { Duration::MAX } else { self.common.stale_after }
+        if inject!(self, links_resend_blindly) { Duration::MAX } else { self.common.stale_after }
     }
 }
 

@@ -7,14 +7,13 @@ use super::Link;
 use super::retry::RESEND_MARGIN;
 use crate::cluster::{Member, Turn};
 use crate::ids::{Generation, MemberId};
-use crate::inject;
 use crate::metrics::Metric;
 use crate::metrics::traffic::FrameKind;
 use crate::outbox::Outbox;
 use crate::peer::message::answered::push_answered;
 use crate::peer::{Message, TRACKING_SINCE};
 use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
+use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -94,7 +93,6 @@ impl Link {
         (kind == FrameKind::Request || (is_reply && !self.common.holds_replies))
             && !member.peer.flow.is_loaded()
             && self.speaks(&member.peer, TRACKING_SINCE)
-            && !inject!(self, forwards_are_not_resent)
     }
 
     #[cold]
@@ -123,11 +121,7 @@ impl Link {
     }
 
     fn send_copy(&self, now: Instant, member: &Member, number: u64, entry: &Entry, outbox: &mut Outbox) {
-        let age = if inject!(self, resent_forwards_lose_their_age) {
-            Duration::ZERO
-        } else {
-            now.since(entry.first_sent_at)
-        };
+        let age = now.since(entry.first_sent_at);
         let message =
             Message::Tracked { number, age_ms: age.as_micros().div_ceil(1_000) as u32, body: &entry.body };
         self.send_once(now, member, (&message, entry.kind), outbox, |out| {

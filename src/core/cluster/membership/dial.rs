@@ -50,9 +50,7 @@ impl Membership {
         active: &HashSet<SocketAddr, RandomState>,
     ) -> bool {
         let dialled_at = self.dialled_at.get(&address).copied().unwrap_or_default();
-        if self.dials_alone {
-            return pace::DIAL_ONE_EVERY <= now.since(dialled_at);
-        }
+
         let second = now.as_nanos() / pace::DIAL_ONE_EVERY.as_nanos() as u64;
         let rank = active.iter().filter(|address| **address < self.me).count() as u64;
         let turn = second.wrapping_add(MemberId::of(address).0) % (active.len() as u64 + 1);

@@ -11,7 +11,6 @@ use crate::memcached::Room;
 use crate::memcached::output::OUTPUT_BYTES_MAX;
 use crate::memcached::slot::{Slot, Waiting};
 use crate::memcached::window::{PARALLEL_BYTES_MAX, Window};
-use crate::node::Node;
 use crate::time::{Duration, Instant};
 
 /// The memory up to which large replies wait for earlier ones. It exceeds the window, because they may be longer than
@@ -48,7 +47,7 @@ impl Pipeline {
 
     /// Makes the large reads due whose replies have room, and postpones the others.
     #[inline(never)]
-    pub(super) fn schedule_large_reads(&mut self, node: &Node, now: Instant, room: Room) {
+    pub(super) fn schedule_large_reads(&mut self, now: Instant, room: Room) {
         let mut bytes = self.used_bytes();
         self.has_unsent_reads = false;
         for (index, slot) in self.slots.iter_mut().enumerate() {
@@ -59,7 +58,7 @@ impl Pipeline {
             } else {
                 bytes <= self.window.parallel_bytes(room)
             };
-            if (fits && self.output.has_room()) || inject!(node.replica(), large_reads_ignore_the_window) {
+            if fits && self.output.has_room() {
                 waiting.retry_at = now;
             } else {
                 (waiting.retry_at, self.has_unsent_reads) = (now + ROOM_POLL, true);

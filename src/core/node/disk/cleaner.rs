@@ -119,9 +119,7 @@ impl Cleaner {
             Stage::Rescuing(rescue) => {
                 let slot = segment.location(segment.range().start).slot;
                 parts.log.note_failed_read(slot);
-                let gives_up = RESCUE_PASSES_MIN <= rescue.earlier_passes
-                    && writer.is_compaction_urgent()
-                    && !inject!(parts.replica, unreadable_values_block_compaction);
+                let gives_up = RESCUE_PASSES_MIN <= rescue.earlier_passes && writer.is_compaction_urgent();
                 if gives_up {
                     writer.note_lost_values(parts.log, true);
                     self.lost = Some(Rescue::after(now, &rescue));
@@ -164,19 +162,9 @@ impl Parts<'_> {
         let mut reader = PinnedReader::new(segment, read).correcting();
         while reader.has_batch_of(at) || reader.read_bytes() < STEP_BYTES {
             let Some((entry, next)) = reader.entry(at) else {
-                let skips = inject!(self.replica, damaged_segments_are_freed);
-                return if skips { Stage::Done } else { Stage::Rescuing(Rescue::default()) };
+                return Stage::Rescuing(Rescue::default());
             };
             if let Some((partition, key, record)) = entry.as_ref().and_then(|entry| self.record_of(entry)) {
-                if inject!(self.replica, compaction_copies_dead_entries) {
-                    self.log.append(&Entry::Record {
-                        key,
-                        version: record.version,
-                        value: record.value,
-                        form: record.form,
-                        request: record.request,
-                    });
-                }
                 self.tiered.relog(partition, &key, &record, segment.location(at));
             }
             if segment.range().end <= next {

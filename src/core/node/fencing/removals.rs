@@ -38,7 +38,7 @@ impl Fencing {
         let by = if side.is_eq() { RemovedBy::Half } else { RemovedBy::Majority(self.states.round()) };
         let mut removals = self.removals.lock();
         // A strict node needs no notice: every request checks the epoch of its chain.
-        if side.is_ge() && !self.is_strict && !inject!(self.replica, removed_members_are_not_told) {
+        if side.is_ge() && !self.is_strict {
             removals.extend(removed.map(|id| (id, by)));
         } else {
             removals.clear();

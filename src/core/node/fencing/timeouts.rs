@@ -32,9 +32,7 @@ impl Fencing {
 
     /// Recomputes the fence timeout from the peers' suspicion timeouts.
     pub(in crate::node) fn update_fence_timeout(&self, view: &ClusterView) {
-        let strictest =
-            self.strictest_peer(view).filter(|_| !inject!(self.replica, fence_timeout_is_not_lowered));
-        let setting = self.configured.fence_after;
+        let (strictest, setting) = (self.strictest_peer(view), self.configured.fence_after);
         self.states
             .set_fence_after(strictest.map_or(setting, |(theirs, _)| timeouts::fence_after(setting, theirs)));
     }

@@ -60,8 +60,6 @@ impl FloorExchange {
     }
 
     pub(super) fn adopt_schedule(&self, schedule: FlushSchedule) {
-        if !inject!(self.replica, flush_schedules_stay_local) {
-            self.replica.eviction.merge_schedule(schedule);
-        }
+        self.replica.eviction.merge_schedule(schedule);
     }
 }

@@ -29,7 +29,7 @@ impl Metadata {
         drop(persisted);
         absent.compact_sort_by_key(|(_, contact)| *contact);
         absent.truncate(NAMED_MAX);
-        if !absent.is_empty() && !inject!(self.replica, newcomers_ignore_absences) {
+        if !absent.is_empty() {
             self.link.send_notice(turn, to, &Notice::Absent(absent));
         }
     }

@@ -83,8 +83,7 @@ impl Metadata {
         let meant = (0..).zip(view.members()).filter(|(_, member)| is_meant(member.id, member.address));
         let is_dead =
             |index| view.member(index).state != MemberState::Alive && !self.view.is_present(&view, index);
-        let (dead, alive): (Vec<_>, Vec<_>) = meant
-            .partition(|(index, _)| is_dead(*index) || inject!(self.replica, live_members_are_forgotten));
+        let (dead, alive): (Vec<_>, Vec<_>) = meant.partition(|(index, _)| is_dead(*index));
         if !dead.is_empty() {
             self.to_forget.lock().extend(dead.iter().map(|(_, member)| (member.id, member.address)));
             let names: Vec<_> =
@@ -98,7 +97,7 @@ impl Metadata {
         let id = address.map_or(id, MemberId::of);
         let (is_absent, mode) =
             self.read(|it| (it.departed.contains_key(&id), it.identity.as_ref().map(|stored| stored.mode)));
-        if is_absent && view.index_of(id).is_none() && !inject!(self.replica, unlisted_absences_stay) {
+        if is_absent && view.index_of(id).is_none() {
             // The oldest releases cannot decode a name whose ID does not derive from its address.
             if address.is_none() && mode == Some(IdMode::Derived) {
                 return (NOT_YET, format!("a member may run early 0.1.0; forget {text} by its address"));

@@ -231,9 +231,6 @@ impl PersistedState {
 impl Metadata {
     /// Appends the state to the log, if there is one.
     pub(super) fn persist(&self, persisted: &PersistedState) {
-        if inject!(self.replica, floors_are_not_logged) {
-            return self.persist_with(persisted, &Floors::default());
-        }
         self.replica.eviction.with_floors(|floors| self.persist_with(persisted, floors));
     }
 
@@ -296,9 +293,7 @@ impl Metadata {
         if is_current {
             extension.synced_until = None;
         }
-        if is_current || !inject!(self.replica, deferred_members_freeze_gc_history) {
-            extension.purged_until = self.horizon.purged_until();
-        }
+        extension.purged_until = self.horizon.purged_until();
         extension.partitions = view.partitions();
         extension.orphans = self.replica.completeness.orphans();
         (persisted.cluster, persisted.identity) = (cluster, Some(identity));
@@ -343,17 +338,13 @@ impl Metadata {
     fn note_departures(&self, now: Instant, view: &ClusterView, persisted: &mut PersistedState) {
         // Most forgotten members are no longer in the view, so the loop over it would miss them.
         for name in persisted.forgotten().collect::<Vec<_>>() {
-            if !inject!(self.replica, forgotten_members_hold_gc) {
-                persisted.departed.remove(&name.id);
-            }
+            persisted.departed.remove(&name.id);
         }
         persisted.returned.retain(|id, _| view.index_of(*id).is_some());
         for (index, member) in (0..).zip(view.members()) {
             // Behind a one-way cut a member stays alive. The next process must know of an outage that the margin does not cover.
             let receives = view.is_usable(index, now, self.view.suspect_after(now))
-                && (member.id == self.me
-                    || member.peer.is_known_to_receive(now, self.states.started_at())
-                    || inject!(self.replica, frames_end_absences));
+                && (member.id == self.me || member.peer.is_known_to_receive(now, self.states.started_at()));
             let long_outage = member
                 .peer
                 .unreachable_since(now)
@@ -374,8 +365,7 @@ impl Metadata {
     /// Whether a member that was absent when this process started is still expected back.
     pub(crate) fn may_return(&self, now: Instant, member: MemberId) -> bool {
         let is_forgotten = self.persisted.lock().forgotten().any(|name| name.id == member);
-        now.since(self.states.started_at()) <= self.absence_max()
-            && (!is_forgotten || inject!(self.replica, forgotten_members_stay_unchecked))
+        now.since(self.states.started_at()) <= self.absence_max() && !is_forgotten
     }
 
     /// Records in the log that this node is a member now.
@@ -429,7 +419,7 @@ impl Metadata {
             || (extension.partitions != partitions && !gaps.partitions.is_empty())
         {
             self.replica.proofs.note_gaps_in_all();
-        } else if !inject!(self.replica, restarts_close_gaps) {
+        } else {
             gaps.partitions.iter().for_each(|partition| self.replica.proofs.note_gap(partition));
         }
         persisted.extension = Some(extension);

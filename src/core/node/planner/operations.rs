@@ -102,7 +102,6 @@ impl LayoutPlanner {
         self.is_strict
             || self.states.condition().leave == Leave::Exiting
             || (!view.is_placed(self.me) && (0..view.members().len() as u16).any(agrees))
-            || inject!(self.replica, leaves_need_no_witness)
     }
 
     /// Makes the leave final; `false` if it was cancelled first, or is a standby.

@@ -52,7 +52,7 @@ impl LayoutPlanner {
     /// Begins or ends the standby.
     pub(crate) fn review_join(&self, outbox: &mut Outbox) {
         let check = &mut *self.join_check.lock();
-        if matches!(check, JoinCheck::Ended) || inject!(self.replica, joins_ignore_disk_space) {
+        if matches!(check, JoinCheck::Ended) {
             return;
         }
         let capacity = if 0 < self.backups.copies() {

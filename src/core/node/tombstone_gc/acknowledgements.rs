@@ -117,9 +117,7 @@ impl TombstoneGc {
     /// Completes a round. It serves as the second round for its predecessor, and as the first for its successor.
     fn conclude(&self, now: Instant, state: &mut Acknowledgements, round: Round) {
         let synced_until = round.began - Duration::from_millis(round.delivery.unsynced_ms);
-        if state.first.as_ref().is_some_and(|(_, ended_at)| synced_until < *ended_at)
-            && !inject!(self.replica, acknowledgements_skip_fsync)
-        {
+        if state.first.as_ref().is_some_and(|(_, ended_at)| synced_until < *ended_at) {
             return;
         }
         if let Some((mut first, _)) = state.first.take() {
@@ -172,7 +170,7 @@ impl TombstoneGc {
         if state.departures != before {
             self.replica.set_departures(&state.departures.values().cloned().collect::<Vec<_>>());
         }
-        !absent.is_empty() && !inject!(self.replica, acknowledgements_ignore_absences)
+        !absent.is_empty()
     }
 
     /// The members that are out of service and may return with data, each with its last contact in cluster time.

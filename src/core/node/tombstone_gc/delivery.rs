@@ -65,11 +65,7 @@ impl TombstoneGc {
             .clock
             .time_at(in_flight.into_iter().flatten().fold(turn.now, Instant::min) - IN_FLIGHT_FOR)
             .as_nanos();
-        let except = match inject!(self.replica, acknowledgements_ignore_backlog) {
-            true => Some(PartitionSet::default()),
-            false => self.undelivered(turn, until),
-        };
-        except.map_or_else(Delivery::default, |except| Delivery {
+        self.undelivered(turn, until).map_or_else(Delivery::default, |except| Delivery {
             basis: basis_of(turn, &self.link),
             until,
             except,

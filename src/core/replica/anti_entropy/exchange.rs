@@ -193,8 +193,7 @@ impl Local {
         let (completeness, has_origins) =
             (&self.replica.completeness, self.link.speaks(&turn.view.member(to).peer, NOTICES_SINCE));
         // A member that has missed a flush must learn of it before its sync ends.
-        let floor =
-            if inject!(self.replica, syncs_ignore_the_floor) { 0 } else { self.replica.eviction.floor() };
+        let floor = self.replica.eviction.floor();
         // The returning replicas of an orphaned partition keep their own origin.
         let origin_of = |partition| {
             completeness.origin(partition).filter(|_| has_origins && !completeness.is_orphaned(partition))

@@ -14,9 +14,6 @@ impl Partner {
     /// Records that the peer is unreachable or has restarted, and withdraws the proofs that rest on it. It may have
     /// writes that never reached this node.
     pub(super) fn note_absent(&mut self, local: &Local, now: Instant) {
-        if inject!(local.replica, misses_ignore_absences) {
-            return;
-        }
         self.absent_at = now;
         if std::mem::take(&mut self.supports_proofs) {
             local.withdraw_proofs(self.items.keys().copied());
@@ -35,7 +32,7 @@ impl Local {
     /// The new replicas copy the gap, so a comparison with them would close it.
     pub(super) fn orphan_gaps(&self, turn: &Turn<'_>) {
         let (view, now) = (turn.view, self.clock.latest(turn.now).as_nanos());
-        for partition in self.replica.proofs.gaps().filter(|_| !inject!(self.replica, evictions_close_gaps)) {
+        for partition in self.replica.proofs.gaps() {
             let earlier = view.oldest_replicas(partition);
             let others = || earlier.iter().copied().filter(|replica| *replica != view.me());
             let is_lost = |replica| !turn.is_usable(replica) && !view.member(replica).has_left();
@@ -63,7 +60,7 @@ impl State {
                 let partner = self.partners.get_mut(&view.member(replica).id);
                 has_all &= partner.is_some_and(|partner| partner.was_copied_after(partition, gap_until));
             }
-            if has_all || inject!(local.replica, misses_need_no_comparison) {
+            if has_all {
                 self.gaps_until.remove(&partition);
                 proofs.change(partition, Proof::Gap, Proof::Uncompared);
                 if local.rules.coverage(view, partition) == Coverage::Complete {

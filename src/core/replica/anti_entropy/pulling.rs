@@ -123,8 +123,7 @@ impl State {
     pub(super) fn review_repair_delay(&mut self, local: &Local) {
         let sample = self.owned.iter().take(SAMPLED_PARTITIONS);
         let roots = sample.fold(0, |sum, partition| sum ^ local.replica.digest(*partition).root());
-        let is_changing = std::mem::replace(&mut self.sampled_roots, roots) != roots
-            && !inject!(local.replica, writes_in_flight_are_repaired);
+        let is_changing = std::mem::replace(&mut self.sampled_roots, roots) != roots;
         self.repair_delay = repair_delay(&local.replica.usage()).max(REPAIR_DELAY_MIN * is_changing.into());
     }
 
@@ -349,9 +348,8 @@ impl Partner {
         for (&partition, transfer) in running.pull.partitions() {
             let (mine, theirs) = (local.replica.digest(partition).root(), transfer.root);
             let outcome = if mine == theirs { Outcome::Complete } else { transfer.outcome };
-            let refuses_handoff = transfer.has_wiped_values
-                && !turn.view.replicas_of(partition).contains(&index)
-                && !inject!(local.replica, wiped_replicas_confirm_handoffs);
+            let refuses_handoff =
+                transfer.has_wiped_values && !turn.view.replicas_of(partition).contains(&index);
             if outcome == Outcome::Complete {
                 self.uncopied.remove(&partition);
                 if !refuses_handoff {
@@ -364,8 +362,7 @@ impl Partner {
                 continue;
             };
             item.verified_at = item.verified_at.max(running.begun);
-            item.has_wiped_values =
-                transfer.has_wiped_values && !inject!(local.replica, misses_ignore_wipeouts);
+            item.has_wiped_values = transfer.has_wiped_values;
             if item.has_wiped_values && local.replica.proofs.of(partition) != Proof::Gap {
                 local.replica.proofs.note_gap(partition);
             }

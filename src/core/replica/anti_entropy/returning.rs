@@ -40,7 +40,7 @@ impl State {
 impl Partner {
     /// Whether the member's copies probably differ only because it is still syncing them.
     pub(super) fn is_postponed(&mut self, local: &Local, turn: &Turn<'_>, index: u16) -> bool {
-        if status_of(turn, index).full || inject!(local.replica, syncing_replicas_are_listed) {
+        if status_of(turn, index).full {
             return false;
         }
         let until = self.postponed_until.get_or_insert_with(|| {

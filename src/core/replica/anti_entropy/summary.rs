@@ -45,14 +45,13 @@ impl Partner {
     }
 
     fn summary(&self, local: &Local, turn: &Turn<'_>) -> Option<u64> {
-        let partitions = self.items.keys().filter(|_| !inject!(local.replica, summaries_always_match));
         let add = |sum: u64, partition: &u16| {
             xxh3_64_with_seed(
                 &local.replica.digest(*partition).root().to_le_bytes(),
                 sum ^ u64::from(*partition),
             )
         };
-        self.is_routine(local, turn).then(|| partitions.fold(turn.view.layout(), add).max(1))
+        self.is_routine(local, turn).then(|| self.items.keys().fold(turn.view.layout(), add).max(1))
     }
 
     /// Sends a summary if a comparison is due and is likely to find no difference. Returns whether it did.

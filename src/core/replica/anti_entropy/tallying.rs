@@ -242,7 +242,7 @@ impl Partner {
                     sum.wrapping_add(tally).wrapping_add(difference).wrapping_add(theirs.0)
                 });
         }
-        let is_equal = expected == Some(sum) || inject!(local.replica, tallies_always_match);
+        let is_equal = expected == Some(sum);
         let has_differed = std::mem::replace(&mut self.tallying.has_differed, !is_equal);
         for (_, item) in self.items.iter_mut().filter(|(partition, _)| partitions.contains(**partition)) {
             if is_equal {
@@ -251,7 +251,7 @@ impl Partner {
                 item.tallied.next = Next::Statement;
             }
         }
-        if is_equal && !inject!(local.replica, tallies_give_no_receipts) {
+        if is_equal {
             local.replica.take_receipts(&matches, checkpoint, None, &|_| false);
         }
     }

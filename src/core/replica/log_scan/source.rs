@@ -77,7 +77,7 @@ impl Source<'_> {
         let random_bytes = cold_reads.saturating_mul(SEEK_BYTES + usage.payload_bytes as u64 / records);
         let is_cheaper =
             (segments.end - segments.start) * (log.geometry().segment_bytes() as u64) < random_bytes;
-        (is_cheaper && !inject!(self.replica, logs_are_not_scanned)).then_some(Plan { partitions, segments })
+        is_cheaper.then_some(Plan { partitions, segments })
     }
 
     /// Adds the current records from a cursor on. `None` if the segment cannot be read to its end.
@@ -124,13 +124,7 @@ impl Source<'_> {
             (meta.version, meta.removed, meta.form) == (version, value.is_none(), form)
                 && !self.replica.is_evicted(&meta)
         });
-        (is_current || inject!(self.replica, scans_send_dead_entries)).then_some(Copied {
-            partition,
-            key,
-            version,
-            value,
-            is_set: form.is_structured(),
-        })
+        is_current.then_some(Copied { partition, key, version, value, is_set: form.is_structured() })
     }
 }
 

@@ -126,12 +126,12 @@ impl Replica {
             return;
         };
         // After a start, the last sealed checkpoint is as old as the log.
-        let due = Checkpoint::before(if inject!(self, loads_are_timed_by_seals) { 0 } else { now }).minus(1);
+        let due = Checkpoint::before(now).minus(1);
         let (sealed, oldest) = (book.sealed.max(due), Checkpoint::before(time));
         if oldest < sealed {
             // A large load would otherwise fill and log the filter again at every checkpoint.
             let is_large = sealed <= book.loads[usize::from(partition)].any_key_until;
-            let key = Some(key).filter(|_| !is_large && !inject!(self, loads_shield_other_keys));
+            let key = Some(key).filter(|_| !is_large);
             self.note_loads(&mut book, [(partition, Loads::now(sealed, oldest, key))].into_iter());
         }
     }
@@ -154,7 +154,7 @@ impl Replica {
     /// Treats the local values that a new load may have repeated as if they arrived now.
     pub(super) fn note_loads(&self, book: &mut Book, loads: impl Iterator<Item = (u16, Loads)>) {
         let (sealed, mut changed, mut new_lineages) = (book.sealed, Vec::new(), Vec::new());
-        for (partition, new) in loads.filter(|_| !inject!(self, late_values_are_covered)) {
+        for (partition, new) in loads {
             let known = &mut book.loads[usize::from(partition)];
             let merged = known.merged(new);
             let is_new = std::mem::replace(known, merged) != merged;

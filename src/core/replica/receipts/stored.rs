@@ -172,10 +172,6 @@ impl Replica {
             // The log does not tell of all loads, so any value may have been loaded after its tombstone was retained.
             let sealed = replayed.late.values().map(|(sealed, _)| *sealed).fold(end, Ord::max);
             book.loads.iter_mut().for_each(|loads| *loads = loads.merged(Loads::unknown(sealed)));
-            if inject!(self, older_releases_load_nothing) {
-                // A simulated older release has logged its loads.
-                book.loads.fill(Loads::NONE);
-            }
         }
         // The last process may have run on after this directory was copied, so its ID proves only what the log has sealed. The
         // directory as it is has an ID too, which every process that starts from it derives alike.

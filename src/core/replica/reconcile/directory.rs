@@ -168,11 +168,7 @@ impl DirectoryCheck {
     /// Chooses the vouchers among the members whose answers are new.
     fn decide(&mut self, local: &Local, turn: &Turn<'_>) -> Prune {
         let (stored, mut prune) = (&self.stored, Prune::default());
-        let lost_until = self
-            .salvage
-            .as_ref()
-            .map(Salvage::lost_until)
-            .filter(|_| !inject!(local.replica, salvaged_logs_are_not_pruned));
+        let lost_until = self.salvage.as_ref().map(Salvage::lost_until);
         let has_missed_tombstones = |history: &GcHistory| {
             let since = Instant::from_nanos(missed_since(stored.synced_until.as_nanos(), history));
             since.as_nanos() < history.horizon && (since - REPAIRED_WITHIN).as_nanos() < history.purged_until
@@ -181,7 +177,7 @@ impl DirectoryCheck {
         let has_missed_any = self.histories.values().filter(|it| it.is_live).any(has_missed_tombstones);
         self.deferred.retain(|member| !self.histories.contains_key(member));
         for (member, history) in self.histories.iter().filter(|(member, _)| self.evaluated.insert(**member)) {
-            let mut assumed = stored.assumed_of(local, *member, history);
+            let mut assumed = stored.assumed_of(*member, history);
             if history.is_live {
                 stored.mark_writes_made_apart(local, turn.now, &assumed);
             }
@@ -203,14 +199,12 @@ impl StoredDirectory {
         local.send(turn, from, &Notice::CheckDirectory { round, cluster, member, synced_until });
     }
 
-    fn assumed_of(&self, local: &Local, member: MemberId, history: &GcHistory) -> Assumed {
+    fn assumed_of(&self, member: MemberId, history: &GcHistory) -> Assumed {
         let seen_at =
             if history.seen_at == 0 { self.synced_until } else { Instant::from_nanos(history.seen_at) };
         // A log with marks keeps its time current. If its node was heard much later, it is an old copy, and so are its marks.
-        let is_old_copy =
-            self.until + DEPARTURE_MARGIN < seen_at && !inject!(local.replica, old_copies_keep_their_marks);
+        let is_old_copy = self.until + DEPARTURE_MARGIN < seen_at;
         let contact = match self.departed.get(&member) {
-            _ if inject!(local.replica, newer_directory_is_discarded) => Instant::FAR,
             Some(own) if !is_old_copy => seen_at.min(*own),
             Some(_) | None => seen_at,
         };

@@ -159,13 +159,6 @@ impl Lister {
             Format::Leaves => (None, Page { body: response, cursor: 0, is_complete: true }),
         })
     }
-
-    /// Support for bug injection.
-    pub(super) fn assume_empty(&mut self) -> Vec<Listing> {
-        let empty =
-            |(partition, _)| Listing { partition, statement: None, hashes: Vec::new(), is_truncated: false };
-        self.ranges.drain(..).map(empty).collect()
-    }
 }
 
 /// The voucher's side: lists keys, and says whether it `vouches` for their partitions with the requested origin. It needs no check

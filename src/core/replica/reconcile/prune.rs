@@ -206,12 +206,9 @@ impl Prune {
         // A voucher that prunes without receipts would drop a value of the shared past if its key were gone here.
         let may_be_pruned =
             |listed: &Listed| !listed.removed && listed.version.time <= assumed.synced_until.as_nanos();
-        let listings = match response {
-            Some(bytes) => {
-                lister.on_response(bytes, |listed| may_be_pruned(listed) || !replaces_local(local, listed))
-            }
-            None => inject!(local.replica, failed_listings_are_empty).then(|| lister.assume_empty()),
-        };
+        let listings = response.and_then(|bytes| {
+            lister.on_response(bytes, |listed| may_be_pruned(listed) || !replaces_local(local, listed))
+        });
         self.is_retrying = listings.is_none();
         self.listings = listings.unwrap_or_default();
         self.advance(local, turn);
@@ -279,7 +276,6 @@ fn times_held(local: &Local, listing: &Listing, assumed: &Assumed) -> Option<(Pe
     let (replica, none) = (&local.replica, Period::default());
     let before = |time: u64| Period { from: 0, until: time.saturating_sub(1) };
     Some(match &listing.statement {
-        _ if inject!(replica, writes_made_apart_are_pruned) => (before(u64::MAX), none),
         Some(statement) => (before(replica.covered_by(listing.partition, statement)?.time()), none),
         None => {
             let end = replica.unchanged_since(listing.partition, assumed.times.until + 1);

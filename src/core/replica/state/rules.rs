@@ -216,8 +216,7 @@ impl Rules {
             matches!(self.coverage(turn.view, partition), Coverage::Partial | Coverage::Lacking)
                 && !self.replica.witnesses.awaits(key)
         };
-        (is_current || inject!(self.replica, fallbacks_evaluate_conditions))
-            && (self.may_read(turn, partition, key, Reader::Local) || may_ask())
+        is_current && (self.may_read(turn, partition, key, Reader::Local) || may_ask())
     }
 
     /// Whether this node may order a write of the partition.
@@ -278,9 +277,7 @@ impl Rules {
     fn expects_fallback(&self, view: &ClusterView, reader: Reader) -> bool {
         let Reader::Peer { member, as_replica } = reader else { return true };
         let (theirs, settled) = (view.member(member).peer.member_status(), view.is_settled());
-        let trusts_status = settled && inject!(self.replica, reader_status_is_trusted);
-        (theirs.layout == view.layout() && theirs.settled == settled && (!as_replica || trusts_status))
-            || inject!(self.replica, non_replicas_report_misses)
+        theirs.layout == view.layout() && theirs.settled == settled && !as_replica
     }
 
     /// Whether an absent key may be among the records that did not fit, on a member that reads do not reach.
@@ -297,7 +294,6 @@ impl Rules {
         let (view, replicas) = (turn.view, turn.view.replicas_of(partition));
         if replicas.iter().any(|replica| turn.is_usable(*replica))
             || !replicas.iter().any(|replica| self.is_awaited(turn, *replica))
-            || inject!(self.replica, leftovers_are_served)
         {
             return false;
         }
@@ -310,11 +306,7 @@ impl Rules {
     pub(super) fn is_awaited(&self, turn: &Turn<'_>, member: u16) -> bool {
         let peer = &turn.view.member(member).peer;
         // A member that this process has never heard may have failed just before it started, unless the log says otherwise.
-        let earliest = if peer.is_replaced() || inject!(self.replica, unseen_members_are_not_awaited) {
-            Instant::ZERO
-        } else {
-            self.states.started_at()
-        };
+        let earliest = if peer.is_replaced() { Instant::ZERO } else { self.states.started_at() };
         !turn.is_usable(member)
             && !peer.is_gone()
             && turn.now.since(peer.progressed_at().max(earliest)) < self.await_for

@@ -54,8 +54,7 @@ impl Rules {
         let is_replica = |member: MemberId| {
             view.is_settled() && view.index_of(member).is_some_and(|it| view.is_replica_of(partition, it))
         };
-        let contents = if completeness.is_orphaned(partition) && !inject!(self.replica, scans_ignore_orphans)
-        {
+        let contents = if completeness.is_orphaned(partition) {
             Coverage::Orphaned
         } else if completeness.lacks_from(partition, |source| !is_replica(source)) {
             Coverage::Lacking

@@ -55,8 +55,7 @@ impl Rules {
         let is_current = |replica: u16| view.replicas_of(partition).contains(&replica);
         let in_sync = || reachable().filter(|replica| source(*replica).is_in_sync);
         let newer_may_be_on_disk = in_sync().next().is_none()
-            && view.other_replicas(partition).any(|replica| self.is_awaited(turn, replica))
-            && !inject!(self.replica, absent_replicas_are_not_awaited);
+            && view.other_replicas(partition).any(|replica| self.is_awaited(turn, replica));
         // Ending the sync would release the only complete copy.
         let only_former_has_all = !view.oldest_replicas(partition).contains(&view.me())
             && reachable().any(|replica| !is_current(replica) && source(replica).has_uncopied)

@@ -101,11 +101,7 @@ impl Shared {
                 Ok(decided) => decided,
                 Err(cold) => return Executed::Cold(cold),
             };
-            let is_source = |meta: &Meta| {
-                !meta.removed
-                    && matches!(decision, Decision::Store { .. })
-                    && !inject!(self.replica, increments_outrun_flushes)
-            };
+            let is_source = |meta: &Meta| !meta.removed && matches!(decision, Decision::Store { .. });
             let source = seen.filter(is_source).map(|meta| meta.version);
             let seen = seen.map(|meta| meta.version);
             if let Decision::Unchanged(status) = decision {

@@ -155,7 +155,7 @@ impl FrontEnd {
 
     #[inline]
     fn arrival<'a>(&self, op: &'a Op<'a>, waited: Duration, hops: u8) -> Arrival<'a> {
-        Arrival { op, request: self.shared.request_key(op), waited, hops, fast_path: None }
+        Arrival { op, request: op.request_key(), waited, hops, fast_path: None }
     }
 
     /// Routes a mutation to its coordinator.

@@ -139,7 +139,7 @@ impl Holder {
                 outcome = WriteOutcome::NoSpace;
             }
         }
-        if was_wiped && !inject!(self.shared.replica, wiped_writes_start_over) {
+        if was_wiped {
             outcome = WriteOutcome::Applied;
         }
         Some((outcome, existed))

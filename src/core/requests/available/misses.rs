@@ -12,11 +12,10 @@ impl Shared {
     /// Whether a key that this node may read, and has just not found, does not exist.
     #[inline(never)]
     pub(crate) fn proves_miss(&self, turn: &Turn<'_>, partition: u16) -> bool {
-        let (settings, replica, status) =
-            (&self.settings, &self.replica, self.rules.status(turn.view, partition));
+        let (settings, status) = (&self.settings, self.rules.status(turn.view, partition));
         let is_complete = || {
-            (settings.write_rule == WriteRule::AllLive || inject!(replica, misses_ignore_the_write_rule))
-                && (settings.read_rule == ReadRule::First || inject!(replica, misses_ignore_the_read_rule))
+            settings.write_rule == WriteRule::AllLive
+                && settings.read_rule == ReadRule::First
                 && status.is_confirmed()
         };
         turn.view.is_settled()

@@ -35,9 +35,7 @@ impl Shared {
             if index % STAGE_REQUESTS == 0 {
                 self.prefetch_stage(turn, &ops[index..]);
             }
-            let is_next = declined == 0
-                || !declined_keys.contains(&(op.partition, &op.key))
-                || inject!(self.replica, batches_reorder_a_key);
+            let is_next = declined == 0 || !declined_keys.contains(&(op.partition, &op.key));
             let may_join = is_next && !self.watch.traces(turn.now, &op.key);
             if !may_join || !try_start(turn, op) {
                 turn.outbox.count_many(Metric::UngroupedKey, u64::from(!may_join && op.client.mutates));

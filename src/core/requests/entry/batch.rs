@@ -63,9 +63,7 @@ impl Requests {
         let joined = self.pieces.lock().add(turn.now, (datagram.from.ip(), (sender.reply_to, trust)), &piece);
         match joined {
             None => turn.outbox.count(Metric::RequestPieces),
-            Some(value)
-                if piece.whole.matches(&value) || inject!(self.shared.replica, pieces_may_be_missing) =>
-            {
+            Some(value) if piece.whole.matches(&value) => {
                 turn.outbox.count(Metric::PiecedBatches);
                 self.run_batch(turn, (datagram, trust), sender, &value, Overflow::Cut);
             }

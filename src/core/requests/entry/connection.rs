@@ -53,9 +53,7 @@ impl Requests {
     pub(crate) fn delay_of(&self, turn: &Turn<'_>, op: &Op<'_>, since: Instant) -> Option<Duration> {
         let (view, flow) = (turn.view, |to: u16| &turn.view.member(to).peer.flow);
         // TCP has no timestamps, but the commands in progress queue among the members' frames.
-        if self.shared.peer_queue.is_standing(turn.now)
-            && !inject!(self.shared.replica, standing_queues_are_ignored)
-        {
+        if self.shared.peer_queue.is_standing(turn.now) {
             return Some(PROCESSING_TIME);
         }
         if !op.client.mutates {

@@ -90,8 +90,7 @@ impl Requests {
         };
         let route = ReplyRoute { to, asked: datagram.to, front_end: None, needs_proxy, fast_path: 0 };
         let queue = &shared.client_queues[usize::from(turn.outbox.serves_flooders())];
-        let is_overdue = queue.is_overdue(turn.now, datagram.received_at)
-            && !inject!(shared.replica, standing_queues_are_ignored);
+        let is_overdue = queue.is_overdue(turn.now, datagram.received_at);
         match &decode(turn.view, datagram.bytes, shared.settings.accept, route) {
             Decoded::Op(op) if is_overdue && queue.take_reply() => self.refuse_overdue(turn, op),
             // Commands such as STATS are needed most in an overload.

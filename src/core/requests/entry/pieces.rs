@@ -27,8 +27,6 @@ pub struct Pieces<Sender> {
     bytes: usize,
     abandoned: u64,
     budget: Arc<Budget>,
-    /// An injected bug: a batch counts as complete when its final piece arrives, even if earlier ones are missing.
-    pub(crate) may_be_missing: bool,
 }
 
 #[derive(Debug)]
@@ -50,7 +48,7 @@ impl<Sender: PartialEq> Pieces<Sender> {
     /// An empty buffer that takes its memory from this budget.
     #[must_use]
     pub fn new(budget: Arc<Budget>) -> Self {
-        Self { partials: VecDeque::new(), bytes: 0, abandoned: 0, budget, may_be_missing: false }
+        Self { partials: VecDeque::new(), bytes: 0, abandoned: 0, budget }
     }
 
     /// Adds a piece, and returns the value of its batch if it was the last one missing. The caller verifies the checksum.
@@ -84,8 +82,7 @@ impl<Sender: PartialEq> Pieces<Sender> {
             value.extend_from_slice(piece.bytes);
         }
         *missing &= !(1 << piece.index);
-        let seems_whole = crate::inject::IS_ENABLED && self.may_be_missing && value.len() == whole.bytes();
-        (*missing == 0 || seems_whole).then(|| self.remove(index))
+        (*missing == 0).then(|| self.remove(index))
     }
 
     /// Drops the batches that have waited too long. Returns how many were given up since the last call.

@@ -78,10 +78,7 @@ impl Shared {
             let peer = turn.view.index_of(id).map(|index| &turn.view.member(index).peer);
             peer.is_some_and(|peer| self.link.speaks(peer, RETIRED_REPLIES_SINCE))
         });
-        if matches!(client.reply_to, ReplyTo::Connection(_))
-            && is_understood
-            && !inject!(self.replica, retired_requests_block_streams)
-        {
+        if matches!(client.reply_to, ReplyTo::Connection(_)) && is_understood {
             self.reply(turn, client, &Response::of_status(client.id, RETIRED));
         } else {
             self.omit_reply(turn, client);

@@ -138,9 +138,6 @@ impl Shared {
         };
         match self.settings.write_rule {
             _ if incomplete == 0 => true,
-            _ if inject!(self.replica, groups_commit_on_first_response) => {
-                targets.iter().any(|target| target.waiting != target.sent)
-            }
             WriteRule::AllLive => false,
             WriteRule::Quorum => places_in(incomplete).all(has_majority),
             WriteRule::One => true,

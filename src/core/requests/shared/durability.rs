@@ -56,7 +56,6 @@ impl Shared {
     #[cold]
     pub(crate) fn require_for_commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) {
         match evidence {
-            Evidence::Recorded(_) if inject!(self.replica, retries_skip_fsync) => {}
             Evidence::Recorded(_) => self.require_log(turn),
             _ if inject!(self.replica, coordinators_skip_fsync) => {}
             // Waiting for later entries too would add a second fsync to the replicas' one.

@@ -30,9 +30,6 @@ impl Shared {
 
     /// Whether this node refuses merges with older clusters once record format 2 is activated.
     pub(crate) fn protects_older_clusters(&self) -> bool {
-        self.is_founded_with_items()
-            && !self.settings.starts_with_items
-            && !self.settings.activates
-            && !inject!(self.replica, items_spread_to_older_clusters)
+        self.is_founded_with_items() && !self.settings.starts_with_items && !self.settings.activates
     }
 }

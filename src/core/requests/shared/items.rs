@@ -61,9 +61,7 @@ impl Shared {
             let mut others = view.members().iter().filter(|it| {
                 it.id != me && !it.has_left() && (view.is_placed(it.id) || it.peer.newest_frames() != 0)
             });
-            if let Some(old) = others.find(|it| {
-                !self.link.speaks(&it.peer, ITEMS_SINCE) && !inject!(self.replica, old_members_are_activated)
-            }) {
+            if let Some(old) = others.find(|it| !self.link.speaks(&it.peer, ITEMS_SINCE)) {
                 return Err(old.address);
             }
             self.raise_floor(ACTIVATED);
@@ -147,7 +145,6 @@ impl Shared {
     pub(crate) fn update_expiry_time(&self, now: Instant) {
         let median = self.clock.time_for_expiry(now).filter(|_| self.states.condition().has_joined());
         self.replica.expiry.set_now(match median {
-            _ if inject!(self.replica, expiry_uses_the_own_clock) => ExpiryTime::Median(now.as_millis()),
             Some(median) => ExpiryTime::Median(median.as_millis()),
             None if inject!(self.replica, unsure_nodes_serve_expired_items) => ExpiryTime::Local(0),
             None => ExpiryTime::Local(now.as_millis()),

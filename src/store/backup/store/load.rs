@@ -70,9 +70,8 @@ impl Store {
             copy.is_closed = last == chunk_head(name, last_at, Kind::Trailer, &[]);
             let valid =
                 if copy.is_closed { length as u32 } else { read_valid_until(name, 0..length as u32, read) };
-            let passes_for_whole = valid as usize == length && inject!(self, short_heads_are_trusted);
             header.sizes.retain(|_| !copy.is_closed);
-            copy.is_torn = !copy.is_closed && !has_mark && !passes_for_whole;
+            copy.is_torn = !copy.is_closed && !has_mark;
             (copy.received, copy.written, copy.synced) = (valid, valid, valid);
             is_damaged = has_mark && (valid as usize) < last_at;
         }
@@ -89,8 +88,7 @@ impl Store {
     pub fn load_heads(&mut self, file: &[u8]) {
         let lengths = postcard::take_from_bytes::<BTreeMap<Name, u32>>(file)
             .ok()
-            .filter(|(_, rest)| rest.starts_with(&xxh3_64(&file[..file.len() - rest.len()]).to_le_bytes()))
-            .filter(|_| !inject!(self, head_lengths_are_ignored));
+            .filter(|(_, rest)| rest.starts_with(&xxh3_64(&file[..file.len() - rest.len()]).to_le_bytes()));
         for (name, length) in lengths.into_iter().flat_map(|(lengths, _)| lengths) {
             let Some(copy) = self.copies.get(&name).filter(|it| it.is_original) else { continue };
             self.heads.record(name, length);

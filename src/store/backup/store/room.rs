@@ -34,7 +34,7 @@ impl Store {
         // The other half is for the writes until the next measurement.
         let wanted = wanted.min(RESERVE_BYTES_MAX).min(allowed / 2) / STEP_BYTES * STEP_BYTES;
         let obtainable = space.reserve_bytes.max(available.saturating_sub(STEP_BYTES));
-        if inject!(self, backups_keep_no_reserve) { 0 } else { wanted.min(obtainable) }
+        wanted.min(obtainable)
     }
 
     /// Whether the disk has space for `bytes` more. A probe has 0 bytes, so it always fits.

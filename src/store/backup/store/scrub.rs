@@ -74,8 +74,7 @@ impl Store {
         if self.scrub.cursor.is_none() {
             self.scrub.newest_serial = self.serials;
         }
-        let is_on = 0 < bytes_per_s && !inject!(self, segments_are_not_scrubbed);
-        let Some(piece) = self.piece_at_cursor().filter(|_| is_on) else {
+        let Some(piece) = self.piece_at_cursor().filter(|_| 0 < bytes_per_s) else {
             (self.scrub.cursor, self.scrub.not_before) = (None, now + PASS_PAUSE);
             return None;
         };

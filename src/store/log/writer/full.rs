@@ -46,7 +46,7 @@ impl Writer {
     /// larger. In a log that has only grown, the oldest epoch is the shortest.
     pub(super) fn slots_for_an_epoch(&self) -> usize {
         let longest = self.live_entry_bytes / EPOCH_SHARE / self.segment_bytes();
-        self.oldest_segments().max(if inject!(self, full_logs_keep_no_room) { 0 } else { longest })
+        self.oldest_segments().max(longest)
     }
 
     /// With `values=memory`, which writes wait once no slot is left beyond those for the next compaction.
@@ -55,8 +55,7 @@ impl Writer {
         let may_write = 1 < self.made
             && !self.retry.is_blocked
             && !self.is_starved()
-            && (self.has_room_for_a_copy() || 0 < self.passes.garbage_bytes)
-            && !inject!(self, full_logs_keep_no_room);
+            && (self.has_room_for_a_copy() || 0 < self.passes.garbage_bytes);
         if may_write { Pressure::None } else { Pressure::AllWrites }
     }
 
@@ -69,10 +68,7 @@ impl Writer {
     /// Starts a full-disk compaction pass if enough new garbage has accumulated, and ends one that has freed its segments.
     pub(super) fn review_passes(&mut self) {
         let lacks_spares = self.refused_at.is_some() && self.free.len() <= self.oldest_segments();
-        if !lacks_spares
-            || (self.epochs.len() < 2 && !self.is_releasing())
-            || inject!(self, full_logs_keep_no_room)
-        {
+        if !lacks_spares || (self.epochs.len() < 2 && !self.is_releasing()) {
             self.passes = Passes::default();
             return;
         }

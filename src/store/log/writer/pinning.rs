@@ -44,7 +44,7 @@ impl Writer {
         }
         let holds = |pin: &Pin, slot: u32| matches!(&pin.state, State::Held(pinned) if pinned.has_slot(slot));
         let mut has_yielded = false;
-        if is_full && !inject!(self, pins_ignore_full_disks) {
+        if is_full {
             for pin in pins.values_mut().filter(|pin| self.free.iter().any(|slot| holds(pin, *slot))) {
                 (pin.state, has_yielded) = (State::Yielded, true);
             }
@@ -57,7 +57,6 @@ impl Writer {
     #[must_use]
     pub fn with_pin_bugs(mut self, bugs: crate::inject::Bugs) -> Self {
         self.bugs.pinned_slots_are_reused = bugs.pinned_slots_are_reused;
-        self.bugs.pins_ignore_full_disks = bugs.pins_ignore_full_disks;
         self.bugs.pins_skip_buffered_entries = bugs.pins_skip_buffered_entries;
         self
     }

@@ -110,10 +110,10 @@ impl Tiered {
         shard.cold(shard.find(place, key))
     }
 
-    /// Caches a value that was read from disk, if the key is still cold and `accepts` approves its [`ColdValue`].
-    pub fn install(&self, partition: u16, key: &Key, value: &[u8], accepts: impl FnOnce(&ColdValue) -> bool) {
+    /// Caches a value that was read from disk, if `read` is still the key's [`ColdValue`]. It may have another one by now.
+    pub fn install(&self, partition: u16, key: &Key, value: &[u8], read: &ColdValue) {
         let (shard, place) = self.ram.locate(partition, key);
-        shard.lock().install(place, key, value, accepts);
+        shard.lock().install(place, key, value, read);
     }
 
     /// Evicts about this many bytes of values, evenly from all shards.

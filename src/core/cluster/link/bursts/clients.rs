@@ -8,7 +8,6 @@
 
 use crate::cluster::link::Link;
 use crate::cluster::link::payload::REPLY_PREFIX_BYTES;
-use crate::inject;
 use crate::outbox::{Outbox, ReplyBurst};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
@@ -215,8 +214,7 @@ impl Link {
 
     #[inline(never)]
     fn on_reply_burst(&self, now: Instant, outbox: &mut Outbox, burst: ReplyBurst, digest: Digest) {
-        if self.common.bursts.clients.on_burst(now, burst, digest) && !inject!(self, retries_leave_in_bursts)
-        {
+        if self.common.bursts.clients.on_burst(now, burst, digest) {
             outbox.send_last_singly(burst.to);
         }
     }

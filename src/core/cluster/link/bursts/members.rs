@@ -10,7 +10,6 @@ use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::cluster::link::sealing::{Route, count_frames};
 use crate::cluster::{Member, Turn};
 use crate::ids::MemberId;
-use crate::inject;
 use crate::outbox::Lane;
 use crate::peer::message::answered::push_answered;
 use crate::peer::notice::Notice;
@@ -97,9 +96,8 @@ impl Link {
         }
         let (member, score) = match schedule.round.take() {
             None => (self.member_to_test(turn, &mut schedule)?, 0),
-            Some(mut round) => {
+            Some(round) => {
                 schedule.due = turn.now + TEST_EVERY;
-                round.has_single_echo |= inject!(self, any_loss_is_blamed_on_bursts);
                 (view.member(view.index_of(round.member)?), Some(round.result()).filter(|score| 0 < *score)?)
             }
         };

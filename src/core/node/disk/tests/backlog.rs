@@ -1,17 +1,15 @@
 //! When the log's backlog sheds writes: beside compaction, and with borrowed memory.
 
 use super::*;
-use crate::inject::Bugs;
 use crate::log::Loan;
 
 const MIB: usize = 1 << 20;
 
 /// Stores `cold` values and then overwrites one more. Returns whether clients were shed, and the most that was logged during a
 /// hundred writes, as a multiple of those.
-fn overwrite(cold: u32, every: Duration, writes: u32, bugs: Bugs) -> (bool, f64) {
+fn overwrite(cold: u32, every: Duration, writes: u32) -> (bool, f64) {
     let mut disk = Disk::small();
     let (node, mut plane) = start(&mut disk, Instant::ZERO);
-    node.replica.bugs.get_or_init(|| bugs);
     let (mut has_shed, mut ends) = (false, Vec::new());
     for step in 0..writes {
         let now = Instant::ZERO + step * every;
@@ -32,24 +30,20 @@ fn overwrite(cold: u32, every: Duration, writes: u32, bugs: Bugs) -> (bool, f64)
 #[test]
 fn a_log_that_the_reply_window_keeps_long_is_not_compacted_urgently() {
     let every = Duration::from_millis(Config::default().reply_window_ms) / 2_000;
-    for retained_segments_are_overdue in [false, true] {
-        let bugs = Bugs { retained_segments_are_overdue, ..Bugs::default() };
-        let (has_shed, peak) = overwrite(400, every, 5_000, bugs);
-        assert_eq!(has_shed || 3.0 < peak, retained_segments_are_overdue, "{peak}");
-    }
+    let (has_shed, peak) = overwrite(400, every, 5_000);
+    assert!(!has_shed && peak <= 3.0, "{peak}");
 }
 
 #[test]
 fn a_pass_over_unchanged_data_is_even_to_its_end() {
-    let (has_shed, peak) = overwrite(4_000, Duration::from_millis(3), 13_000, Bugs::default());
+    let (has_shed, peak) = overwrite(4_000, Duration::from_millis(3), 13_000);
     assert!(!has_shed && peak < 3.0, "{peak}");
 }
 
 /// Stores `stored` values, and then new ones on a stalled disk until they are shed or refused.
-fn stall(stored: u32, free_disk_mib: u64, bugs: Bugs) -> (Arc<Node>, Arc<Log>) {
+fn stall(stored: u32, free_disk_mib: u64) -> (Arc<Node>, Arc<Log>) {
     let config = Config { memory_mib: 48, ..Config::default() };
     let (node, plane) = start_with(&config, &mut Disk::small(), Instant::ZERO).expect("a new log");
-    node.replica.bugs.get_or_init(|| bugs);
     node.capacity.note_free_space(free_disk_mib << 20);
     let put = |number| write(&node, number, 1, Some(&[1; 8_000]), |_| true);
     assert!((0..stored).all(put));
@@ -61,17 +55,16 @@ fn stall(stored: u32, free_disk_mib: u64, bugs: Bugs) -> (Arc<Node>, Arc<Log>) {
 
 #[test]
 fn a_node_that_fills_during_a_stall_stays_within_its_memory() {
-    let fits = |stored, bugs| {
-        let (node, log) = stall(stored, 1_000, bugs);
+    let fits = |stored| {
+        let (node, log) = stall(stored, 1_000);
         let data_bytes = node.capacity.used_bytes(&node.replica.usage());
         node.capacity.overhead_bytes() + data_bytes + log.waiting_bytes() <= 48 * MIB
     };
-    assert!([0, 2_000, 2_800, 3_600].into_iter().all(|stored| fits(stored, Bugs::default())));
-    assert!(!fits(2_800, Bugs { log_buffers_borrow_used_memory: true, ..Bugs::default() }));
+    assert!([0, 2_000, 2_800, 3_600].into_iter().all(fits));
 }
 
 #[test]
 fn a_loan_is_limited_to_a_quarter_of_the_budget_and_by_the_free_disk_space() {
-    let waiting_mib = |free_disk_mib| stall(0, free_disk_mib, Bugs::default()).1.waiting_bytes() / MIB;
+    let waiting_mib = |free_disk_mib| stall(0, free_disk_mib).1.waiting_bytes() / MIB;
     assert_eq!([2, 10, 1_000].map(waiting_mib), [0, 4, 10]);
 }

@@ -108,7 +108,7 @@ impl Coordinator {
         let takes_any_reply = !client.needs_proxy && client.fast_path == 0 && !client.reply_to.is_internal();
         (1..=LENGTH_MAX).contains(&others)
             && op.rule == WriteRule::AllLive
-            && (!self.shared.is_sync() || inject!(self.shared.replica, chains_skip_fsync))
+            && !self.shared.is_sync()
             && takes_any_reply
             && op.kind != Kind::RemoveIfPresent
             && (op.existed() || op.kind == Kind::Put)

@@ -78,9 +78,7 @@ impl Coordinator {
     /// reveals the pause. A second execution of another write then loses by its old version, but sibling sets merge.
     #[cold]
     pub(super) fn must_check_siblings(&self, turn: &Turn<'_>, mutation: &Mutation<'_>, start: Start) -> bool {
-        start == Start::Unchecked
-            && !inject!(self.shared.replica, sibling_writes_are_not_checked)
-            && !members_to_query(turn, mutation).is_empty()
+        start == Start::Unchecked && !members_to_query(turn, mutation).is_empty()
     }
 
     /// Whether a request is so old, including transit, that others may have suspected this node and executed its retry.
@@ -89,10 +87,10 @@ impl Coordinator {
     /// the request, and no pause fences it.
     pub(super) fn has_waited_long(&self, waited: Duration, hops: u8) -> bool {
         let mut limit = self.shared.states.fence_after();
-        if 0 < hops && !inject!(self.shared.replica, forwards_have_the_pause_limit) {
+        if 0 < hops {
             limit /= RETRY_BYPASS_DIVISOR;
         }
-        limit < waited && !inject!(self.shared.replica, long_waits_do_not_count)
+        limit < waited
     }
 
     /// Whether an earlier replica in the preference list coordinated within the reply window. Its writes may have

@@ -53,9 +53,7 @@ impl Coordinator {
         kind: Kind,
         write: &Write<'_>,
     ) {
-        if !inject!(self.shared.replica, groups_keep_no_hints) {
-            self.keep_uncovered_hints(turn, partition, write, degraded.holders.as_slice());
-        }
+        self.keep_uncovered_hints(turn, partition, write, degraded.holders.as_slice());
         if kind == Kind::Put && self.shared.replica.keeps_data() {
             self.mark_skip(turn, write.version, degraded.others.is_empty());
         }

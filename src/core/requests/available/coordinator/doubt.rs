@@ -146,7 +146,6 @@ impl Coordinator {
     pub(super) fn has_gap(&self, turn: &Turn<'_>, partition: u16) -> bool {
         self.shared.rules.coverage(turn.view, partition) != Coverage::Complete
             && self.shared.rules.state(turn.view, partition).has_current_records()
-            && !inject!(self.shared.replica, conditions_ignore_gaps)
     }
 
     /// Begins to read the key, if the mutation depends on its record and this copy can be made current.
@@ -183,7 +182,7 @@ impl Coordinator {
             key,
             asked_at: turn.now,
             held: self.shared.replica.meta(partition, &key).map(|meta| meta.version).unwrap_or_default(),
-            is_required: !change.is_removal() && !inject!(self.shared.replica, late_records_are_not_awaited),
+            is_required: !change.is_removal(),
             waiting: others.filter(can_answer).map(|member| view.member(member).id).collect(),
             answers: Vec::new(),
             newest: None,
@@ -274,7 +273,7 @@ impl Coordinator {
         let held = replica.meta(partition, &check.key);
         if let Some(newest) = check.newest.take().filter(|it| replica.eviction.floor() < it.version.time) {
             let is_here = held.map_or(!newest.has_value, |meta| newest.version <= meta.version);
-            if is_here || inject!(replica, unstored_records_count_as_missing) {
+            if is_here {
                 return Finding::Fetched;
             }
             return turn.view.index_of(newest.holder).map_or(Finding::Unknown, Finding::Elsewhere);

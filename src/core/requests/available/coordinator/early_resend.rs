@@ -15,9 +15,6 @@ impl Coordinator {
     /// The time on top of the link's timeout after which a write has probably been lost. It grows with the load.
     #[cold]
     pub(super) fn resend_margin(&self, turn: &Turn<'_>) -> Duration {
-        if inject!(self.shared.replica, writes_are_resent_late) {
-            return self.ack_timeout();
-        }
         (RESEND_MARGIN + (3 * self.usual_ack.get()).max(self.shared.local_delay(turn)))
             .min(self.ack_timeout())
     }

@@ -55,8 +55,7 @@ impl Coordinator {
         }
         let Some(waited) = self.receive(turn, ops.len() as u64, waited_ms, sender.late_by) else { return };
         let may_group = shared.settings.batch_execution == BatchExecution::Grouped;
-        let age = if inject!(shared.replica, late_forwards_are_grouped) { Duration::ZERO } else { waited };
-        let mut grouping = Grouping::new(self, turn, ops.len(), age, 1, Replies::default());
+        let mut grouping = Grouping::new(self, turn, ops.len(), waited, 1, Replies::default());
         let declined = shared.start_in_stages(turn, &ops, |turn, op| {
             may_group
                 && op.action.change().is_some_and(|change| {
@@ -108,7 +107,6 @@ impl Coordinator {
         let mut decoded = decode(turn.view, datagram, Accept::Auto, route);
         if let Some(FastPath { expires_at: at @ 1.., .. }) = fast_path
             && let Decoded::Op(Op { action: Action::Item(command), .. }) = &mut decoded
-            && !inject!(self.shared.replica, coordinators_restart_ttls)
         {
             // One version must name one item, whether it comes from here or from a witness.
             command.expiry = Expiry::AtMs(at);

@@ -85,7 +85,7 @@ impl GroupReplies {
 
     #[inline]
     pub(super) fn send(self, shared: &Shared, turn: &mut Turn<'_>) {
-        if let Some(outcomes) = self.outcomes.filter(|_| !inject!(shared.replica, groups_keep_outcomes)) {
+        if let Some(outcomes) = self.outcomes {
             outcomes.send(shared, turn, |entries| Message::Outcomes { entries });
         }
         turn.outbox.time_many(Timer::Commit, self.received_at, self.count);

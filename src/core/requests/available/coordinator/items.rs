@@ -21,7 +21,6 @@ impl Coordinator {
     pub(super) fn cannot_evaluate(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
         matches!(mutation.change, Change::Item(command) if is_conditional(command))
             && !self.shared.rules.may_evaluate(turn, mutation.partition, &mutation.key)
-            && !inject!(self.shared.replica, conditions_use_stale_copies)
     }
 
     /// Keeps what the reply and retransmissions need of the item that a change has stored.
@@ -29,7 +28,7 @@ impl Coordinator {
     pub(super) fn note_item(&self, now: Instant, op: &mut WriteOp, change: &Change<'_>, write: &Write<'_>) {
         let Some(value) = write.value else { return };
         op.payload = self.shared.reply_to_write(now, write.value).as_ref().map(encoded);
-        if change.counts() && !inject!(self.shared.replica, counters_resend_newer_values) {
+        if change.counts() {
             op.counted =
                 Some(Box::new(Counted { item: value.bytes.to_vec(), client_version: value.version }));
         }

@@ -94,10 +94,6 @@ impl Coordinator {
         tombstone: Option<&Meta>,
         op: &mut WriteOp,
     ) -> Option<Plan> {
-        if tombstone.is_some() && inject!(self.shared.replica, absence_is_not_awaited) {
-            op.kind = Kind::RemoveAgain;
-            return Some(Plan::Nothing);
-        }
         if self.shared.rules.needs_tombstone(turn, self.shared.is_short(turn, holders)) {
             op.kind = if tombstone.is_some() { Kind::RemoveAgain } else { Kind::RemoveAbsent };
             // With no replica reachable the key is assumed to exist.
@@ -112,9 +108,6 @@ impl Coordinator {
     pub(super) fn plan_failure(&self, now: Instant, status: Status, seen: Version, op: &mut WriteOp) -> Plan {
         op.kind = Kind::of_failure(status);
         op.version = seen;
-        if inject!(self.shared.replica, failed_conditions_do_not_wait) {
-            return Plan::Nothing;
-        }
         self.plan_unchanged(now, seen)
     }
 

@@ -121,8 +121,7 @@ impl Coordinator {
 
     /// Sheds a request unless it is a retry: after "overloaded" a client resends under a new ID, which executes again.
     pub(crate) fn shed_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, reason: Metric) {
-        let known = self.reply_cache.look_up(turn.now, arrival.id());
-        match known.filter(|_| !inject!(self.shared.replica, retries_are_shed)) {
+        match self.reply_cache.look_up(turn.now, arrival.id()) {
             None => self.shed_unrecorded(
                 turn,
                 &arrival.op.client,
@@ -162,7 +161,7 @@ impl Coordinator {
             && !client.reply_to.is_internal()
             && turn.view.members().iter().any(|it| it.peer.flow.is_newly_policed(turn.now))
             && !inject!(shared.replica, brief_loss_refuses_writes);
-        if may_pass || (may_execute && !inject!(shared.replica, forwarded_writes_are_refused)) {
+        if may_pass || may_execute {
             turn.outbox.count(reason);
             shared.omit_reply(turn, client);
         } else {
@@ -466,15 +465,11 @@ impl Coordinator {
 
     /// Logs the mark for a write that has skipped a replica. `is_sole` means that no other member gets the write.
     pub(super) fn mark_skip(&self, turn: &Turn<'_>, version: Version, is_sole: bool) {
-        if !inject!(self.shared.replica, skipped_writes_are_not_marked) {
-            let time = self.shared.clock.latest(turn.now);
-            // A refresh in a cache has a much older version, and adds no data.
-            let version = version.time.max((time - self.shared.settings.reply_window).as_nanos());
-            let offset = self.shared.replica.mark_skip(turn.now, version, time.as_nanos(), is_sole);
-            if !inject!(self.shared.replica, marks_skip_fsync) {
-                turn.outbox.require(offset);
-            }
-        }
+        let time = self.shared.clock.latest(turn.now);
+        // A refresh in a cache has a much older version, and adds no data.
+        let version = version.time.max((time - self.shared.settings.reply_window).as_nanos());
+        let offset = self.shared.replica.mark_skip(turn.now, version, time.as_nanos(), is_sole);
+        turn.outbox.require(offset);
     }
 
     pub(crate) fn trace_reply(&self, turn: &Turn<'_>, op: &WriteOp, ended: Instant, how: &str) {

@@ -97,9 +97,6 @@ impl Coordinator {
         Ok(match self.shared.replica.read_record(op.partition, &op.key, bytes)? {
             Some(Record { version, value, form, .. }) => Write { version, value, form, ..removal },
             None if op.kind != Kind::Put && !op.kind.has_failed() => removal,
-            None if inject!(self.shared.replica, wiped_writes_are_done) => {
-                Write { version: Version::default(), ..removal }
-            }
             None => Write { version: Version { writer: 0, ..op.version }, ..removal },
         })
     }
@@ -345,9 +342,7 @@ impl Coordinator {
             self.usual_ack.note(waited.saturating_sub(peer.round_trip()));
             peer.note_reply(turn.now, self.shared.settings.hint_after);
         }
-        if is_full
-            || (inject!(self.shared.replica, full_hints_pause_new_keys) && outcome == WriteOutcome::NoSpace)
-        {
+        if is_full {
             turn.view.member(from).peer.note_refused_space(turn.now);
         }
         self.follow_up(turn, token, changed);
@@ -366,11 +361,9 @@ impl Coordinator {
             self.shared.replica.meta(op.partition, &op.key).is_some_and(|held| op.version < held.version);
         is_superseded
             || op.kind.has_failed()
-            || (op.is_refresh && !inject!(self.shared.replica, refreshes_outlive_wipeouts))
+            || op.is_refresh
             || self.holds_nothing(op)
-            || (op.ack != Ack::Pending
-                && !is_witness
-                && !inject!(self.shared.replica, wiped_writes_start_over))
+            || (op.ack != Ack::Pending && !is_witness)
     }
 
     pub(super) fn after_change(&self, turn: &Turn<'_>, op: &mut WriteOp) -> (Next, After) {

@@ -19,7 +19,7 @@ impl FrontEnd {
     #[cold]
     pub(super) fn refuse_before_join(&self, turn: &mut Turn<'_>, op: &Op<'_>) {
         let is_retry = self.reply_cache.look_up(turn.now, self.arrival(op, Duration::ZERO, 0).id()).is_some();
-        if is_retry && !inject!(self.shared.replica, retries_are_shed) {
+        if is_retry {
             return turn.outbox.count(Metric::DroppedFenced);
         }
         self.shared.refuse_before_join(turn, &op.client);
@@ -53,11 +53,7 @@ impl FrontEnd {
         let is_unchecked = member.peer.flow.is_rarely_used()
             && member.peer.silent_for(turn.now) <= time
             && member.peer.heard_at() < asked_at;
-        if !is_unchecked
-            || self.coordinator.deferred.is_full()
-            || self.shared.lags(turn)
-            || inject!(self.shared.replica, retries_do_not_check_coordinators)
-        {
+        if !is_unchecked || self.coordinator.deferred.is_full() || self.shared.lags(turn) {
             return;
         }
         // The silence counts from `asked_at`, since the first attempt was no later. A copy that waited for all of
@@ -118,9 +114,7 @@ impl FrontEnd {
             return turn.outbox.count(Metric::DroppedDuplicate);
         }
         let WaitingOp { op, mut waited, hops } = deferred.request;
-        if !inject!(self.shared.replica, restarts_lose_their_age) {
-            waited += turn.now.since(deferred.since);
-        }
+        waited += turn.now.since(deferred.since);
         // A pause may have frozen the clock, so that the request is older than it seems.
         if deferred.since < self.shared.states.fenced_at() {
             return turn.outbox.count(Metric::DroppedFenced);
@@ -130,7 +124,7 @@ impl FrontEnd {
         }
         if deferred.forwarded_to.is_some() {
             // The copy must count as a retry too, although it follows one so closely.
-            let request = self.shared.request_key(&op.as_op());
+            let request = op.as_op().request_key();
             self.shared.clients.note_forwarded(
                 turn.now - RETRY_AFTER_MIN,
                 request,

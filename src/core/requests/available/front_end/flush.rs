@@ -125,9 +125,7 @@ impl FrontEnd {
     fn advance_flush(&self, turn: &mut Turn<'_>, token: Token, mut flush: Flush) {
         flush.waiting.retain(|id| turn.view.index_of(*id).is_some_and(|index| turn.is_usable(index)));
         if flush.waiting.is_empty() {
-            return match flush.newest.take().filter(|newest| {
-                flush.floor < *newest && !inject!(self.shared.replica, flushes_use_the_own_clock)
-            }) {
+            return match flush.newest.take().filter(|newest| flush.floor < *newest) {
                 Some(floor) => self.begin_round(turn, token, Flush { floor, ..flush }),
                 None => {
                     self.shared.require_log(turn);

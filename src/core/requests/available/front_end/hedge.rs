@@ -39,9 +39,7 @@ impl FrontEnd {
             }
         }
         let quickest = quickest.unwrap_or_default().min(self.shared.settings.suspect_after);
-        let is_blamed = inject!(self.shared.replica, own_lateness_is_blamed);
-        let excuse = if is_blamed { turn.suspect_after } else { self.shared.settings.suspect_after };
-        let own_lateness = turn.suspect_after.saturating_sub(excuse);
+        let own_lateness = self.shared.local_delay(turn);
         let patience = (quickest + self.shared.settings.answer_hold).max(self.shared.settings.hedge_after);
         patience + farthest + own_lateness
     }
@@ -149,7 +147,6 @@ impl FrontEnd {
 
     pub(super) fn spend_hedge(&self) -> bool {
         let spend = |credit: u64| credit.checked_sub(HEDGE_COST);
-        inject!(self.shared.replica, hedges_without_budget)
-            || self.hedge_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+        self.hedge_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     }
 }

@@ -9,7 +9,6 @@ use crate::ids::Version;
 use crate::metrics::Metric;
 use crate::replica::state::Network;
 use crate::requests::op::{LocalCommand, OwnedOp, ReplyTo};
-use crate::requests::shared::Shared;
 use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::{Key, MessageId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -29,11 +28,7 @@ impl FrontEnd {
             let members = (0..).zip(turn.view.members()).filter(|(_, member)| !member.has_left());
             2 * members.clone().filter(|(index, _)| turn.is_usable(*index)).count() < members.count()
         };
-        let replicas = turn.view.replicas_of(Shared::partition_of(turn, key));
-        if is_isolated
-            || (inject!(self.shared.replica, refreshes_need_equal_healthy_nodes)
-                && !replicas.iter().all(|replica| turn.is_usable(*replica)))
-        {
+        if is_isolated {
             return;
         }
         turn.outbox.count(Metric::ItemsRefreshed);

@@ -35,9 +35,7 @@ impl Shared {
     /// Whether a read of this replica needs an acknowledgement in a datagram of its own.
     #[inline]
     pub(super) fn has_costly_ack(&self, now: Instant, peer: &Peer) -> bool {
-        peer.flow.is_rarely_used()
-            && !self.is_trusted(now, peer, self.settings.suspect_after)
-            && !inject!(self.replica, quiet_replicas_are_trusted)
+        peer.flow.is_rarely_used() && !self.is_trusted(now, peer, self.settings.suspect_after)
     }
 
     /// Whether a forward needs no ping after it. Clients with sessions may retry through another node.

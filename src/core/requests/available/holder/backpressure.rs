@@ -26,13 +26,11 @@ impl Holder {
         let held = replica.meta(partition, &write.key);
         let changes_nothing = !write.form.is_siblings()
             && held.is_some_and(|held| !held.is_siblings() && write.version <= held.version);
-        if changes_nothing || inject!(replica, replicas_ignore_backpressure) {
+        if changes_nothing {
             return false;
         }
         clock.observe(write.version.time);
-        if !inject!(replica, skipped_writes_are_not_fenced) {
-            states.on_dropped_write(turn.now, partition);
-        }
+        states.on_dropped_write(turn.now, partition);
         turn.outbox.count(Metric::PeerShedDisk);
         true
     }

@@ -22,13 +22,12 @@ impl Holder {
         if coordinated_by.is_some_and(is_overtaken) || self.sheds(turn, &write) {
             return;
         }
-        let next = next.filter(|_| !inject!(self.shared.replica, chains_end_early));
         let Some((outcome, existed)) =
             self.take_write(turn, &write, SessionId::of(id), None, replaces, false)
         else {
             return;
         };
-        if self.shared.is_sync() && !inject!(self.shared.replica, chains_skip_fsync) {
+        if self.shared.is_sync() {
             // The coordinator continues by fan-out, which waits for this node's fsync.
             let stored = Message::Stored { token, outcome, existed };
             return coordinated_by.into_iter().for_each(|to| self.shared.send(turn, to, &stored));

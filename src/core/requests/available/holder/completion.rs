@@ -28,9 +28,6 @@ impl Holder {
             None if is_witness => CompletionRecord::Replicated,
             None if room.is_some_and(|room| !self.reserve_memory(turn, room)) => CompletionRecord::NoRoom,
             None => CompletionRecord::Nothing,
-            Some(Progress::Retired) if inject!(self.shared.replica, completion_checks_ignore_sessions) => {
-                CompletionRecord::Nothing
-            }
             Some(Progress::Retired)
                 if self.shared.link.speaks(&turn.view.member(from).peer, RETIRED_REPLIES_SINCE) =>
             {
@@ -90,8 +87,7 @@ impl Holder {
             let peer = &turn.view.member(holder.member).peer;
             peer.was_unreachable(turn.now, self.shared.settings.reply_window)
         };
-        !inject!(self.shared.replica, no_completion_lookup_after_partition)
-            && holders.iter().any(was_unreachable)
+        holders.iter().any(was_unreachable)
     }
 
     /// Reserves memory if this node is a replica of the key in service, and nearly full. Returns false if that fails.

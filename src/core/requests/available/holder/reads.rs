@@ -44,10 +44,8 @@ impl Holder {
         }
         let mut bytes = turn.outbox.lend();
         let want = if role == ReadRole::Confirm { Want::Version } else { Want::Value };
-        let is_hidden =
-            |hit: &Hit<'_>| inject!(self.shared.replica, older_values_are_misses) && hit.version < at_least;
         let hit = match self.shared.read(turn, partition, &key, want, &mut bytes) {
-            Lookup::Hit(hit) if serves && !is_hidden(&hit) => hit,
+            Lookup::Hit(hit) if serves => hit,
             other => {
                 match other {
                     Lookup::Hit(_) => self.shared.send(turn, from, &miss(Version::default())),
@@ -182,9 +180,6 @@ impl Holder {
         }
         // Reset before the scan, so that a deadline that another thread sets meanwhile is not lost.
         self.read_acks_due.swap(u64::MAX, Ordering::SeqCst);
-        if inject!(self.shared.replica, read_acks_are_not_flushed) {
-            return;
-        }
         for index in 0..turn.view.members().len() as u16 {
             let due =
                 || Some(turn.view.member(index).peer.ack_queued_at()? + self.shared.settings.answer_hold);

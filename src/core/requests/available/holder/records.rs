@@ -102,9 +102,7 @@ impl Holder {
         *self.leader_reads.0[usize::from(partition)].lock() = (leader.id, turn.now);
         let mut is_resolved = true;
         for witnessed in self.shared.replica.witnesses.of_key(key) {
-            if witnessed.coordinator != (leader.id, leader.peer.generation())
-                && !inject!(self.shared.replica, witnessed_writes_are_not_reported)
-            {
+            if witnessed.coordinator != (leader.id, leader.peer.generation()) {
                 is_resolved &= self.resolve_orphan(turn, &witnessed);
             }
         }
@@ -126,8 +124,7 @@ impl Holder {
             self.leader_reads.supersede(partition, turn.view.member(from).id, turn.now - late_by)
                 && write.request != RequestKey(0)
                 && self.is_recent(turn.now, write.version)
-                && self.reply_cache.look_up(turn.now, write.request.into()).is_none()
-                && !inject!(self.shared.replica, overtaken_writes_are_accepted);
+                && self.reply_cache.look_up(turn.now, write.request.into()).is_none();
         turn.outbox.count_many(Metric::WritesOvertaken, is_overtaken.into());
         is_overtaken
     }

@@ -81,8 +81,7 @@ impl Holder {
         let holders = turn.view.holders(partition, turn.now, turn.suspect_after);
         let Some(index) = turn.view.index_of(coordinator) else { return false };
         // This may be a retry of a finished write, which must not execute again.
-        let may_be_retry = self.may_have_missed_requests(turn, partition, holders.as_slice())
-            && !inject!(self.shared.replica, retries_are_witnessed);
+        let may_be_retry = self.may_have_missed_requests(turn, partition, holders.as_slice());
         !may_be_retry && self.become_witness(turn, index, write)
     }
 
@@ -91,9 +90,7 @@ impl Holder {
         let partition = Shared::partition_of(turn, &write.key);
         // The leader evaluates within `patience` of its read, and a write with an earlier version arrives within `stale_after`.
         let since = turn.now - (self.shared.settings.patience + self.shared.settings.stale_after);
-        if self.leader_reads.supersede(partition, turn.view.member(coordinator).id, since)
-            && !inject!(self.shared.replica, superseded_coordinators_get_witnesses)
-        {
+        if self.leader_reads.supersede(partition, turn.view.member(coordinator).id, since) {
             return false;
         }
         // A witness promises to store the write, which it cannot do while its disk is behind.
@@ -111,8 +108,6 @@ impl Holder {
         let due = turn.now + self.coordinator_timeout(turn, coordinator.id);
         let process = (coordinator.id, coordinator.peer.generation());
         let arrives_by = turn.now + self.shared.settings.stale_after + turn.round_trip(coordinator.id);
-        let arrives_by =
-            if inject!(self.shared.replica, late_requests_are_lost) { turn.now } else { arrives_by };
         let witnessed = Witnessed::new(write, process, due, arrives_by);
         let is_kept =
             witnessed.is_some_and(|witnessed| self.shared.replica.witnesses.keep(turn.now, witnessed));
@@ -188,7 +183,6 @@ impl Holder {
             (member.id, member.peer.generation()) != witnessed.coordinator
                 && turn.is_available(*index)
                 && self.shared.link.speaks(&member.peer, RECORD_QUERIES_SINCE)
-                && !inject!(self.shared.replica, witnesses_do_not_read)
         };
         turn.view
             .other_replicas(Shared::partition_of(turn, &witnessed.write().key))

@@ -40,16 +40,10 @@ impl Shard {
         Some(self.cold_value(head, &header))
     }
 
-    /// Caches a value that was read from disk, if the key is still cold and `accepts` approves its [`ColdValue`].
-    pub(in super::super) fn install(
-        &mut self,
-        place: Place,
-        key: &Key,
-        value: &[u8],
-        accepts: impl FnOnce(&ColdValue) -> bool,
-    ) {
+    /// Caches a value that was read from disk, if `read` is still the key's [`ColdValue`].
+    pub(in super::super) fn install(&mut self, place: Place, key: &Key, value: &[u8], read: &ColdValue) {
         let old = self.find(place, key);
-        if let Some((old, cold)) = old.zip(self.cold(old).filter(accepts)) {
+        if let Some((old, cold)) = old.zip(self.cold(old).filter(|cold| cold == read)) {
             let plain = old.header.with_value_bytes(value.len());
             self.store(place, key, Some(old), (plain, value), (State::Hot { reads: 0 }, cold.entry));
         }

@@ -76,7 +76,7 @@ fn large_items_leave_memory_and_return() {
         let (partition, key, mut found) = (partition_of(*number), key(*number), Vec::new());
         let cold = engine.cold(partition, &key).unwrap();
         assert!(cold.matches(bytes) && cold.entry == Location { slot: *number, at: 8 });
-        engine.install(partition, &key, bytes, |_| true);
+        engine.install(partition, &key, bytes, &cold);
         assert!(engine.read(partition, &key, &mut found).is_ok() && found == *bytes);
     }
     values.iter().for_each(|(number, _)| engine.forget_partition(partition_of(*number)));
@@ -105,7 +105,7 @@ proptest! {
             let meta = plain.read(partition, &key, &mut expected).unwrap();
             if let Some(cold) = tiered.cold(partition, &key) {
                 prop_assert!(cold.matches(&expected) && u64::from(cold.entry.slot) == meta.unwrap().version.time);
-                tiered.install(partition, &key, &expected, |_| true);
+                tiered.install(partition, &key, &expected, &cold);
             }
             prop_assert_eq!((tiered.read(partition, &key, &mut found), found), (Ok(meta), expected));
             let figures = |usage: Usage| (usage.keys, usage.tombstones, usage.payload_bytes, usage.live_bytes);
