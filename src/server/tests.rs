@@ -90,7 +90,7 @@ struct Bench {
     metrics: Metrics,
     address: SocketAddr,
     threads: DataThreads,
-    gossip: flume::Receiver<controller::PassedOn>,
+    gossip: flume::Receiver<crate::data_plane::gossip_inlet::PassedOn>,
     /// The controller's poll, which its waker needs.
     _poll: Poll,
 }

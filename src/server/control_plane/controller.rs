@@ -7,7 +7,7 @@
 use crate::bulk::BulkLine;
 use crate::control::Control;
 use crate::data_plane::channel::JobChannel;
-use crate::data_plane::gossip_inlet::PassedOn;
+use crate::data_plane::gossip_inlet::{FRAMES_PASSED_ON_MAX, PassedOn};
 use crate::data_plane::job::{Runner, Shared};
 use crate::ids::OwnAddress;
 use crate::is_gossip;
@@ -16,7 +16,7 @@ use crate::metrics::Metric;
 use crate::net::batch::Batch;
 use crate::net::transport::Receiver;
 use crate::node::Node;
-use crate::outbox::{Datagram, Outbox};
+use crate::outbox::Datagram;
 use crate::time::{Duration, Instant};
 use mio::{Events, Poll, Token};
 use std::io;

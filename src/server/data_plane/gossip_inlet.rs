@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The capacity of the gossip queue from the listener to the controller, used when the lane is shared.
-const FRAMES_PASSED_ON_MAX: usize = 256;
+pub(crate) const FRAMES_PASSED_ON_MAX: usize = 256;
 
 /// A gossip frame that the listener found on the shared lane.
 #[derive(Debug)]

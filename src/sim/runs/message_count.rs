@@ -224,7 +224,7 @@ impl Stage {
 }
 
 /// Adds a datagram to the counts: how many of its kind, and their bytes.
-pub(super) fn count(counts: &mut BTreeMap<Kind, (u64, u64)>, kind: Kind, bytes: usize) {
+pub(crate) fn count(counts: &mut BTreeMap<Kind, (u64, u64)>, kind: Kind, bytes: usize) {
     let one = counts.entry(kind).or_default();
     one.0 += 1;
     one.1 += bytes as u64;

@@ -289,6 +289,7 @@ pub struct LogController {
 }
 
 impl LogController {
+    #[expect(clippy::too_many_arguments, reason = "one for each component that it uses")]
     pub(super) fn new(
         base: &Handles,
         published: &Arc<Published>,

@@ -62,7 +62,7 @@ impl<F: FnMut(&str) -> bool> Shrinker<F> {
 mod tests {
     use super::*;
     use crate::command;
-    use crate::profile::FaultProfile;
+    use crate::faults::profile::FaultProfile;
     use crate::runs::generator::draw;
 
     fn plan() -> Plan {
