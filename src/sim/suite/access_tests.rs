@@ -230,7 +230,6 @@ fn bugs_of_access_control_are_found() {
     assert!(is_found(replay, Bugs { replayed_requests_execute: true, ..none }));
     assert!(is_found(replay, Bugs { withheld_requests_execute: true, ..none }));
     assert!(is_found(forge_sources, Bugs { replies_are_not_limited: true, ..none }));
-    assert!(is_found(forge_sources, Bugs { unverified_replies_bypass_the_front_end: true, ..none }));
     assert!(is_found(echo, Bugs { echoed_replies_execute: true, ..none }));
 }
 

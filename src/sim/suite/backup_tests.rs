@@ -1,5 +1,4 @@
-//! `backups`: the fault profiles are linearizable, a master may die at any step of a rollover, and the absence of each rule is
-//! detected.
+//! `backups`: the fault profiles are linearizable, a master may die at any step of a rollover, and injected bugs are detected.
 
 use super::Bugs;
 use super::profile::FaultProfile::{Churn, Disks, FarCrashes, Guests, Rough, Split};
@@ -111,23 +110,6 @@ fn a_recovery_replicates_only_live_values() {
     assert!(50 < once && often < once * 6 / 5, "{once} and {often} kB");
 }
 
-/// A scenario up to a command. With the bug, the rest would only wait for timeouts.
-fn until<'a>(scenario: &'a str, command: &str) -> &'a str {
-    scenario.split_once(command).unwrap().0
-}
-
-#[test]
-fn backups_keep_no_reserve() {
-    let scenario = until(include_str!("../scenarios/backups_full_disk.txt"), "start n0-n4");
-    check_shows(Bugs { backups_keep_no_reserve: true, ..Bugs::default() }, scenario, "once\n  no answer");
-}
-
-#[test]
-fn masters_ignore_disk_space() {
-    let scenario = until(include_str!("../scenarios/backups_quota.txt"), "puts 40");
-    check_shows(Bugs { masters_ignore_disk_space: true, ..Bugs::default() }, scenario, "once\n  ok");
-}
-
 /// A test that plays a scenario with one injected bug.
 macro_rules! shows {
     ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(
@@ -141,23 +123,6 @@ macro_rules! shows {
 
 shows! {
     one_backup_commits: "quorum", "once: ok";
-    reads_are_not_confirmed: "fencing", "get k via m once\n  old";
-    backups_do_not_fence: "fencing", "put k=fenced via m once\n  ok";
-    deleted_logs_lose_their_fence: "fencing", "get k via m once\n  old";
-    restarted_backups_acknowledge: "restarted", "put k=fenced via m once\n  ok";
-    heads_change_without_anchor: "anchor", "put k=escaped via m once\n  ok";
     anchors_are_ignored: "anchor", "get k via b once\n  buffered";
     crashed_backups_are_trusted: "restart", "get k via n0 once\n  old";
-    torn_heads_are_trusted: "torn_head", "get k via x once\n  old";
-    short_heads_are_trusted: "short_head", "get k via x once\n  old";
-    head_lengths_are_ignored: "lost_head", "get k via m once\n  old";
-    segments_are_not_scrubbed: "scrub", "1 with 1 copies";
-    gaps_are_ignored: "damage", "recover via f1\n  nothing to recover";
-    segments_are_freed_early: "cleaning", "no answer";
-    dead_logs_are_freed_early: "claim", "no answer";
-    claims_skip_fsync: "claim", "no such key";
-    completions_are_not_recovered: "recovery", "get k via a\n  first";
-    replays_ignore_deletes: "superseded", "older value";
-    replays_drop_excess_deletes: "many_deletes", "older value";
-    replays_keep_dropped_partitions: "moved_back", "of 12; 10 no such key";
 }

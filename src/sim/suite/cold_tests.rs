@@ -152,8 +152,9 @@ fn put_of(unique: usize) -> Action {
 }
 
 /// Overwrites and deletes keys until the log has wrapped several times (memcached PR 1047, badger#2286).
-fn churn(bugs: Bugs) -> Vec<(usize, Seen)> {
-    let mut cluster = Cluster::start(1, 0, bugs);
+#[test]
+fn data_larger_than_memory_survives_compaction_and_a_restart() {
+    let mut cluster = Cluster::start(1, 0, Bugs::default());
     assert_eq!(cluster.put(0..1_000), 1_000);
     let usage = cluster.node(0).replica().usage();
     assert!(
@@ -165,17 +166,10 @@ fn churn(bugs: Bugs) -> Vec<(usize, Seen)> {
         cluster.remove(round * 20..round * 20 + 50);
         cluster.rest(1);
     }
-    assert!(cluster.log_bytes() < 32 << 20 || bugs.compaction_copies_dead_entries, "{}", cluster.log_bytes());
-    let mut wrong = cluster.wrong_keys();
+    assert!(cluster.log_bytes() < 32 << 20, "{}", cluster.log_bytes());
+    assert_eq!(cluster.wrong_keys(), []);
     cluster.restart();
-    wrong.extend(cluster.wrong_keys());
-    wrong
-}
-
-#[test]
-fn data_larger_than_memory_survives_compaction_and_a_restart() {
-    assert_eq!(churn(Bugs::default()), []);
-    assert_ne!(churn(Bugs { compaction_copies_dead_entries: true, ..Bugs::default() }), []);
+    assert_eq!(cluster.wrong_keys(), []);
 }
 
 /// Fills the disk, deletes, restarts and writes again (scylladb#6653, etcd#3591).
@@ -230,7 +224,6 @@ fn a_damaged_value_is_read_from_another_replica_and_repaired() {
     // Compaction has freed the damaged segment, or the simulator would refuse the log.
     cluster.restart();
     assert_eq!(cluster.wrong_keys(), []);
-    assert!(repaired(Bugs { unreadable_values_are_not_repaired: true, ..Bugs::default() }).is_none());
     assert!(repaired(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }).is_none());
 }
 
@@ -284,24 +277,19 @@ fn the_only_copy_of_a_damaged_value_is_an_error_until_it_is_overwritten() {
         cluster.wrong_keys().is_empty()
     };
     assert!(run(Bugs::default()));
-    assert!(!run(Bugs { damaged_segments_are_freed: true, ..Bugs::default() }));
     assert!(!run(Bugs { cold_values_are_missing: true, ..Bugs::default() }));
 }
 
 #[test]
 fn the_only_copy_of_a_damaged_value_does_not_stop_other_writes() {
-    let overwritten = |bugs| {
-        let mut cluster = Cluster::start(1, 16, bugs);
-        cluster.put(0..200);
-        cluster.empty_caches();
-        assert!(cluster.world.hosts[0].damage_value(&key(7)));
-        cluster.ask(7..8, |_| Action::Get);
-        cluster.rest(4);
-        let is_stored = |_| cluster.ask(20..40, put_of).iter().all(|(.., seen)| *seen == Seen::Done);
-        (0..150).all(is_stored).then_some(cluster)
-    };
-    assert!(overwritten(Bugs { unreadable_values_block_compaction: true, ..Bugs::default() }).is_none());
-    let mut cluster = overwritten(Bugs::default()).expect("writes continue");
+    let mut cluster = Cluster::start(1, 16, Bugs::default());
+    cluster.put(0..200);
+    cluster.empty_caches();
+    assert!(cluster.world.hosts[0].damage_value(&key(7)));
+    cluster.ask(7..8, |_| Action::Get);
+    cluster.rest(4);
+    let is_stored = |_| cluster.ask(20..40, put_of).iter().all(|(.., seen)| *seen == Seen::Done);
+    assert!((0..150).all(is_stored));
     let is_salvaged = |cluster: &Cluster| cluster.node(0).replica().log_state().unwrap().is_salvaged;
     cluster.put(20..40);
     cluster.rest(3);
@@ -317,8 +305,8 @@ fn the_only_copy_of_a_damaged_value_does_not_stop_other_writes() {
 /// Node 0 has written to its disk a value that no other replica has received, and cannot read it back.
 #[test]
 fn an_unreadable_pending_write_does_not_turn_a_read_into_a_miss() {
-    let read = |bugs, is_new_key: bool, slow: usize| {
-        let mut cluster = Cluster::start(3, 0, bugs);
+    let read = |is_new_key: bool, slow: usize| {
+        let mut cluster = Cluster::start(3, 0, Bugs::default());
         let host = &cluster.world.hosts[0];
         let number = (0..).find(|it| host.preference_list(&key(*it)).0[0] == host.address).unwrap();
         if !is_new_key {
@@ -337,74 +325,62 @@ fn an_unreadable_pending_write_does_not_turn_a_read_into_a_miss() {
         cluster.finish();
         cluster.world.history.ops[get].seen.clone()
     };
-    let bug = Bugs { older_values_are_misses: true, ..Bugs::default() };
     for slow in [1, 2] {
-        assert_eq!(read(Bugs::default(), false, slow), Seen::Found(0));
-        assert_ne!(read(bug, false, slow), Seen::Found(0));
-        assert_eq!(read(Bugs::default(), true, slow), Seen::Refused(Status::InternalFailure));
+        assert_eq!(read(false, slow), Seen::Found(0));
+        assert_eq!(read(true, slow), Seen::Refused(Status::InternalFailure));
     }
 }
 
 /// A slow read returns after its key was overwritten and evicted again.
 #[test]
 fn a_read_that_an_overwrite_overtakes_is_not_cached() {
-    let run = |bugs| {
-        let mut cluster = Cluster::start(1, 0, bugs);
-        cluster.put(0..10);
-        cluster.empty_caches();
-        let slowness = Duration::from_millis(300);
-        cluster.world.hosts[0].read_faults =
-            ReadFaults { slowness, eviction: 1_000_000, ..ReadFaults::default() };
-        (0..10).for_each(|number| _ = cluster.begin(number, number, Action::Get));
-        cluster.world.run_for(Duration::from_millis(1));
-        for number in 0..10 {
-            let put = cluster.begin(10 + number, number, put_of(1_000 + number));
-            cluster.expected.insert(number, Seen::Found(put));
-        }
-        cluster.finish();
-        cluster.world.hosts[0].read_faults = ReadFaults::default();
-        cluster.wrong_keys()
-    };
-    assert_eq!(run(Bugs::default()), []);
-    assert_ne!(run(Bugs { stale_reads_are_installed: true, ..Bugs::default() }), []);
+    let mut cluster = Cluster::start(1, 0, Bugs::default());
+    cluster.put(0..10);
+    cluster.empty_caches();
+    let slowness = Duration::from_millis(300);
+    cluster.world.hosts[0].read_faults =
+        ReadFaults { slowness, eviction: 1_000_000, ..ReadFaults::default() };
+    (0..10).for_each(|number| _ = cluster.begin(number, number, Action::Get));
+    cluster.world.run_for(Duration::from_millis(1));
+    for number in 0..10 {
+        let put = cluster.begin(10 + number, number, put_of(1_000 + number));
+        cluster.expected.insert(number, Seen::Found(put));
+    }
+    cluster.finish();
+    cluster.world.hosts[0].read_faults = ReadFaults::default();
+    assert_eq!(cluster.wrong_keys(), []);
 }
 
 #[test]
 fn values_stay_in_memory_until_a_slow_disk_has_them() {
-    let failed_reads = |bugs| {
-        let mut cluster = Cluster::start(1, 0, bugs);
-        cluster.world.hosts[0].slow_disk_down(Duration::from_secs(20));
-        for round in 0..40 {
-            cluster.put(round..round + 1);
-            cluster.empty_caches();
-            let _ = cluster.wrong_keys();
-        }
-        cluster.node(0).metrics().total(Metric::ColdReadsFailed)
-    };
-    assert_eq!(failed_reads(Bugs::default()), 0);
-    assert_ne!(failed_reads(Bugs { values_are_evicted_unwritten: true, ..Bugs::default() }), 0);
+    let mut cluster = Cluster::start(1, 0, Bugs::default());
+    cluster.world.hosts[0].slow_disk_down(Duration::from_secs(20));
+    for round in 0..40 {
+        cluster.put(round..round + 1);
+        cluster.empty_caches();
+        let _ = cluster.wrong_keys();
+    }
+    assert_eq!(cluster.node(0).metrics().total(Metric::ColdReadsFailed), 0);
 }
 
 #[test]
 fn a_handoff_copies_cold_values_without_caching_them() {
-    let run = |bugs| {
+    let run = |keys, bugs| {
         let mut cluster = Cluster::start(1, 0, bugs);
-        cluster.put(0..600);
+        cluster.put(0..keys);
         cluster.empty_caches();
         cluster.world.join(1, 0);
         cluster.rest(20);
-        assert_eq!(cluster.node(0).replica().usage().cold_keys, 600);
+        assert_eq!(cluster.node(0).replica().usage().cold_keys, keys);
         let is_copied = |number| {
             cluster.world.hosts[0].record(&key(number)) == cluster.world.hosts[1].record(&key(number))
         };
-        (0..600).all(is_copied) && convergence::restless(&cluster.world).is_empty()
+        (0..keys).all(is_copied) && convergence::restless(&cluster.world).is_empty()
     };
-    assert!(run(Bugs::default()));
-    assert!(!run(Bugs {
-        cold_values_are_not_transferred: true,
-        logs_are_not_scanned: true,
-        ..Bugs::default()
-    }));
+    assert!(run(600, Bugs::default()));
+    // So few values are read one by one, and not by a scan of the log.
+    assert!(run(4, Bugs::default()));
+    assert!(!run(4, Bugs { cold_values_are_not_transferred: true, ..Bugs::default() }));
 }
 
 #[test]

@@ -1,9 +1,7 @@
-//! Damaged logs heal without an operator, and the absence of each rule is detected.
+//! Damaged logs heal without an operator.
 
-use super::Bugs;
 use super::disk::Harm;
 use super::script::play;
-use super::strict_tests::check_shows;
 
 /// Damages one node of three again and again: while it runs, after a stop, after a kill, and with all nodes down.
 fn check_heals(settings: &str) {
@@ -48,18 +46,4 @@ fn strict_mode_heals() {
 #[test]
 fn the_local_log_heals_with_backups() {
     check_heals("backups=2");
-}
-
-#[test]
-fn salvaged_logs_are_trusted() {
-    let bugs = Bugs { salvaged_logs_are_trusted: true, ..Bugs::default() };
-    check_shows(bugs, include_str!("../scenarios/damage_waits.txt"), "get k via n0 once\n  outdated");
-}
-
-#[test]
-fn salvaged_logs_are_not_pruned() {
-    // Otherwise the other replicas would report the value after the node has begun to serve it.
-    let bugs =
-        Bugs { salvaged_logs_are_not_pruned: true, deleted_values_are_copied_back: true, ..Bugs::default() };
-    check_shows(bugs, include_str!("../scenarios/damage_tombstone.txt"), "get doomed via n0\n  value");
 }

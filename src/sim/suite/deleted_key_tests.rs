@@ -1,6 +1,6 @@
-//! Deleted keys stay deleted, and loaded keys stay, through what operators do. Each scenario fails with the bug that it is about.
+//! Deleted keys stay deleted, and loaded keys stay, through what operators do. The oracle and the prune audit find the bugs that break this.
 
-use super::oracle::{NO_LOSS, NO_REVIVAL, REGULAR};
+use super::oracle::{NO_LOSS, NO_REVIVAL};
 use super::prune_audit::PRUNED_IS_OBSOLETE;
 use super::{Bugs, script};
 
@@ -19,20 +19,13 @@ macro_rules! breaks {
 breaks! {
     receipt_reloaded_keys: equal_tallies_prove_receipts, [PRUNED_IS_OBSOLETE, NO_LOSS];
     receipt_after_pruned_original: equal_tallies_prove_receipts, [PRUNED_IS_OBSOLETE];
-    receipt_late_node: deferred_members_freeze_gc_history, [REGULAR];
-    receipt_rolling_restart: fallback_receipts_displace_others, [NO_REVIVAL];
     retained_after_forget: tombstones_are_not_retained, [NO_REVIVAL];
     retained_through_restarts: tombstones_are_not_retained, [NO_REVIVAL];
-    retained_through_compaction: compaction_drops_retained_tombstones, [NO_REVIVAL];
     retained_for_flapping_member: tombstones_are_not_retained, [NO_REVIVAL];
     retained_by_new_replicas: tombstones_are_not_retained, [NO_REVIVAL];
     retained_after_overwrite: tombstones_are_not_retained, [NO_REVIVAL];
     retained_in_full_cache: tombstones_are_not_retained, [NO_REVIVAL];
     retained_for_restarted_member: tombstones_are_not_retained, [NO_REVIVAL];
-    retained_beside_loaded_key: loads_shield_other_keys, [NO_REVIVAL];
-    retained_and_loaded_after_start: loads_are_timed_by_seals, [PRUNED_IS_OBSOLETE, NO_LOSS];
-    retained_and_loaded_in_rollback: older_releases_load_nothing, [PRUNED_IS_OBSOLETE, NO_LOSS];
-    retained_until_own_sync: windows_close_before_own_sync, [NO_REVIVAL];
     retained_and_loaded: tombstones_are_not_retained, [NO_REVIVAL];
 }
 

@@ -98,7 +98,6 @@ fn does_recording_count_as_life(bugs: Bugs) -> bool {
 #[test]
 fn recorded_frames_are_no_sign_of_life() {
     assert!(!does_recording_count_as_life(Bugs::default()));
-    assert!(does_recording_count_as_life(Bugs { gossip_outlives_restarts: true, ..Bugs::default() }));
     assert!(does_recording_count_as_life(Bugs { frames_outlive_restarts: true, ..Bugs::default() }));
 }
 

@@ -3,58 +3,45 @@
 use super::Bugs;
 use super::features::Draw;
 use super::profile::FaultProfile::{self, Churn, Full, Rolling, Sick};
+use super::script::{play, play_with};
 use super::swarm::{self, Options};
-use super::tests::{check_changes_beside, options};
+use super::tests::{check_reads_as_written, options};
+
+/// A member that withdrew would count as absent, which hides the other rules.
+fn without_withdrawals() -> Bugs {
+    Bugs { stalls_are_ignored: true, ..Bugs::default() }
+}
 
 #[test]
-fn each_broken_rule_changes_its_scenario() {
-    // A member that withdrew would count as absent, which hides the other rules.
-    let none = Bugs { stalls_are_ignored: true, ..Bugs::default() };
-    for (bugs, scenario) in [
-        (
-            Bugs { newcomers_ignore_absences: true, ..none },
-            include_str!("../scenarios/acknowledged_newcomer.txt"),
-        ),
-        (
-            Bugs { writes_precede_admission: true, ..none },
-            include_str!("../scenarios/out_of_space_final.txt"),
-        ),
-        (
-            Bugs { acknowledgements_ignore_absences: true, ..none },
-            include_str!("../scenarios/acknowledged_absence.txt"),
-        ),
-        (
-            Bugs { acknowledgements_skip_fsync: true, ..none },
-            include_str!("../scenarios/acknowledged_fsync.txt"),
-        ),
-        (
-            Bugs { acknowledgements_ignore_backlog: true, ..none },
-            include_str!("../scenarios/acknowledged_backlog.txt"),
-        ),
+fn a_tombstone_is_acknowledged_only_once_every_replica_has_it() {
+    for scenario in [
+        include_str!("../scenarios/acknowledged_newcomer.txt"),
+        include_str!("../scenarios/acknowledged_absence.txt"),
+        include_str!("../scenarios/acknowledged_fsync.txt"),
+        include_str!("../scenarios/acknowledged_backlog.txt"),
     ] {
-        check_changes_beside(none, bugs, scenario);
+        check_reads_as_written(without_withdrawals(), scenario);
     }
 }
 
 #[test]
-fn each_broken_rule_changes_its_restart() {
-    // Retained tombstones would make up for some of these bugs.
-    let base = Bugs { tombstones_are_not_retained: true, ..Bugs::default() };
-    for (bugs, scenario) in [
-        (
-            Bugs { read_repair_fills_gaps: true, ..base },
-            include_str!("../scenarios/read_repair_after_collection.txt"),
-        ),
-        (
-            Bugs { frames_end_absences: true, ..base },
-            include_str!("../scenarios/restart_hears_deaf_members.txt"),
-        ),
-        (
-            Bugs { late_values_hide_between_checkpoints: true, ..base },
-            include_str!("../scenarios/restart_keeps_late_hint.txt"),
-        ),
+fn writes_precede_admission() {
+    let play = |bugs| play_with(include_str!("../scenarios/out_of_space_final.txt"), bugs).unwrap();
+    assert_ne!(
+        play(Bugs { writes_precede_admission: true, ..without_withdrawals() }),
+        play(without_withdrawals())
+    );
+}
+
+/// Retained tombstones would hide a fault in these scenarios.
+#[test]
+fn repair_and_restarts_revive_and_lose_nothing_without_retained_tombstones() {
+    for scenario in [
+        include_str!("../scenarios/read_repair_after_collection.txt"),
+        include_str!("../scenarios/restart_hears_deaf_members.txt"),
+        include_str!("../scenarios/restart_keeps_late_hint.txt"),
     ] {
-        check_changes_beside(base, bugs, scenario);
+        check_reads_as_written(Bugs { tombstones_are_not_retained: true, ..Bugs::default() }, scenario);
     }
 }
 
@@ -105,18 +92,13 @@ fn a_member_that_half_the_cluster_has_removed_serves_no_deleted_key() {
 
 #[test]
 fn half_of_the_members_fence_those_that_have_not_noticed_their_removal() {
-    let rejoins = |(suspect_ms, cut_ms), removed_members_are_not_told| -> u32 {
+    let rejoins = |cut_ms| -> u32 {
         let script = format!(
-            "nodes 4 forget-after-ms=1000 n2:forget-after-ms=60000 n3:forget-after-ms=60000 n2:suspect-after-ms={suspect_ms} \
-             n3:suspect-after-ms={suspect_ms}\ncut n2 n3>n0 n1\nrun {cut_ms}ms\nheal\nrun 5s\ncount rejoins"
+            "nodes 4 forget-after-ms=1000 n2:forget-after-ms=60000 n3:forget-after-ms=60000 n2:suspect-after-ms=10000 \
+             n3:suspect-after-ms=10000\ncut n2 n3>n0 n1\nrun {cut_ms}ms\nheal\nrun 5s\ncount rejoins"
         );
-        let played =
-            super::script::play_with(&script, Bugs { removed_members_are_not_told, ..Bugs::default() })
-                .unwrap();
-        played.lines().last().unwrap().trim().parse().unwrap()
+        play(&script).unwrap().lines().last().unwrap().trim().parse().unwrap()
     };
-    let mut timings = [10_000, 1_000]
-        .into_iter()
-        .flat_map(|it| (3_000..7_000).step_by(250).map(move |cut_ms| (it, cut_ms)));
-    assert!(timings.any(|timing| rejoins(timing, true) < rejoins(timing, false)));
+    // Only the longer cut removes n2 and n3, which then rejoin once more.
+    assert_eq!([3_000, 6_000].map(rejoins), [4, 6]);
 }

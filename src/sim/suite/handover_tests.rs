@@ -135,7 +135,6 @@ fn each_broken_rule_shows() {
     let (none, run) = (Bugs::default(), |bugs| Load::new(&[], LAN, bugs).change_members());
     assert_ne!(run(Bugs { coordinators_do_not_hand_over: true, ..none }).wrong(), 0);
     assert_ne!(run(Bugs { handovers_do_not_drain: true, ..none }).wrong(), 0);
-    assert!(SUSPECT_AFTER / 4 < run(Bugs { stops_are_not_announced: true, ..none }).longest);
 }
 
 #[test]

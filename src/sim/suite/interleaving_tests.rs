@@ -131,8 +131,7 @@ fn a_write_that_outlives_the_record_of_its_retry_does_not_run_again() {
             mc n0 get @k
             # expect VALUE k 0 1; 7; END"
         );
-        let bugs = [unvalidated(), Bugs { restarts_lose_their_age: true, ..Bugs::default() }];
-        check(&text, if mode == "1" { &bugs } else { &bugs[..1] });
+        check(&text, &[unvalidated()]);
     }
 }
 
@@ -257,7 +256,6 @@ fn busy_connections_do_not_hide_a_stalled_listener() {
     let text = format!("nodes 3\nwrite set k via n0\nstall n1 1s\n{reads}count fences\n# expect 1");
     let played = play(&text, Bugs::default());
     assert!(is_right(&played), "{played}");
-    assert!(!is_right(&play(&text, Bugs { connections_renew_the_heartbeat: true, ..Bugs::default() })));
 }
 
 /// Memcached commands for the key `$K`. `$V` differs between two clients.

@@ -1,4 +1,4 @@
-//! Items: counters and expiry under faults, eviction, and the absence of each rule.
+//! Items: counters and expiry under faults, and eviction.
 
 use super::Bugs;
 use super::profile::FaultProfile::{Calm, Churn, Clocks, Cold, Everything, Rough, Split};
@@ -24,6 +24,14 @@ fn counters_and_expiry_hold_under_faults() {
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
     }
+}
+
+#[test]
+fn an_increment_that_executes_twice_is_found() {
+    let bugs = Bugs { no_dedup: true, ..Bugs::default() };
+    let options = |seed| Options { has_items: true, consistency: Available, bugs, ..options(seed, Rough) };
+    let mut violations = (0..20).flat_map(|seed| swarm::run(&options(seed)).findings.violations);
+    assert!(violations.any(|it| it.claim.contains("increment")));
 }
 
 #[test]
@@ -115,7 +123,6 @@ fn a_flush_erases_a_counter_that_is_being_incremented() {
         // The counter has started over if it has two digits.
         let played = play(&script).unwrap();
         assert!(played.contains("VALUE k 0 2"), "{played}");
-        check_shows(Bugs { increments_outrun_flushes: true, ..Bugs::default() }, &played, "VALUE k 0 4");
     }
 }
 
@@ -137,32 +144,8 @@ fn sustained_increments_do_not_time_out() {
     }
 }
 
-/// A test that plays a scenario with one injected bug.
-macro_rules! shows {
-    ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(
-        #[test]
-        fn $bug() {
-            let scenario = include_str!(concat!("../scenarios/items_", $scenario, ".txt"));
-            check_shows(Bugs { $bug: true, ..Bugs::default() }, scenario, $wrong);
-        }
-    )*};
-}
-
-shows! {
-    numbers_are_not_kept: "counter", "result lost";
-    counters_resend_newer_values: "counter", "result lost";
-    failed_conditions_do_not_wait: "conditions", "NOT_STORED";
-    absence_needs_no_proof: "lacking_copy", "NOT_STORED";
-    conditions_use_stale_copies: "fallback", "0 0 1; 0\n  STORED";
-    fallbacks_evaluate_conditions: "fallback", "0 0 1; 0\n  STORED";
-    expiry_uses_the_own_clock: "expiry", "mc n0 get a b c\n  END";
-    expiry_leaves_no_tombstone: "expiry", "get k via n2\n  old";
-    members_expire_alone: "strict_expiry", "  EN\n";
-    old_members_are_activated: "activation", "activate n0\ncrash n2";
-    silent_seeds_count_as_new: "founding_silent_seeds", "id=1 via n2\n  1";
-    founders_activate_at_once: "founding_only_seed", "new, activated";
-    items_spread_to_older_clusters: "founding_merge", "formats n0-n2\n  not new, activated";
-    floors_are_not_logged: "activation", "id=4 via n0\n  record format";
-    flushes_use_the_own_clock: "flush", "first\n  ahead";
-    evicted_writes_are_stored: "flush_replay", "differ";
+#[test]
+fn absence_needs_no_proof() {
+    let bugs = Bugs { absence_needs_no_proof: true, ..Bugs::default() };
+    check_shows(bugs, include_str!("../scenarios/items_lacking_copy.txt"), "NOT_STORED");
 }

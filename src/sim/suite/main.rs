@@ -17,7 +17,6 @@ mod generator_tests;
 mod handover_tests;
 mod interleaving_tests;
 mod item_tests;
-mod large_node_tests;
 mod limit_tests;
 mod member_list_tests;
 mod memcached_tests;

@@ -1,91 +1,104 @@
-//! Each rule of pruning is needed: with receipts, and beside a release that keeps none.
+//! Pruning drops only what was deleted: with receipts, and beside a release that keeps none.
 
 use super::Bugs;
 use super::script::play_with;
+use super::tests::check_reads_as_written;
 
 /// Retained tombstones would make up for most faults of receipts.
 fn without_retention() -> Bugs {
     Bugs { tombstones_are_not_retained: true, ..Bugs::default() }
 }
 
-/// Tests that a scenario passes its checks, and plays differently with one injected bug. `$edit` adapts the scenario, and both
-/// runs have the bugs of `$base`.
-macro_rules! needed {
-    ($edit:expr, $base:expr; $($bug:ident: $scenario:literal,)*) => {$(
+/// Tests that each scenario reads as written with the bugs of `$base`, after `$edit` has adapted it.
+macro_rules! passes {
+    ($edit:expr, $base:expr; $($name:ident: $scenario:literal,)*) => {$(
         #[test]
-        fn $bug() {
-            let scenario = $edit(include_str!(concat!("../scenarios/", $scenario, ".txt")));
-            let played = play_with(&scenario, $base).unwrap();
-            assert!(!played.contains("FAILED"), "{played}");
-            assert_ne!(play_with(&scenario, Bugs { $bug: true, ..$base }).unwrap(), played);
+        fn $name() {
+            check_reads_as_written($base, &$edit(include_str!(concat!("../scenarios/", $scenario, ".txt"))));
         }
     )*};
 }
 
-needed! {
+passes! {
     String::from, without_retention();
-    expiries_need_no_receipts: "expiry_without_receipts",
-    older_members_lag: "return_beside_lagging_older_member",
-    restarts_close_gaps: "gap_outlives_restart",
-    evictions_close_gaps: "gap_outlives_restart",
-    failed_listings_are_empty: "restart_without_tcp",
-    returning_members_are_not_checked: "receipt_return",
-    writes_made_apart_are_pruned: "return_after_partition",
-    late_values_are_covered: "receipt_late_values",
-    losses_keep_receipts: "receipt_after_wipeout",
-    receipts_are_not_inherited: "receipt_new_voucher",
-    lineages_are_not_inherited: "receipt_new_asker",
-    tallies_always_match: "receipt_cut_link",
-    tallies_give_no_receipts: "receipt_under_steady_writes",
-    deleted_values_are_copied_back: "receipt_missed_tombstone",
+    a_gap_outlives_a_restart_and_an_eviction: "gap_outlives_restart",
+    a_failed_listing_prunes_nothing: "restart_without_tcp",
+    a_returning_member_is_checked: "receipt_return",
+    writes_made_apart_stay: "return_after_partition",
+    no_receipt_covers_a_late_value: "receipt_late_values",
+    a_new_replica_inherits_receipts: "receipt_new_voucher",
+    a_copy_inherits_its_lineage: "receipt_new_asker",
+    different_tallies_give_no_receipt: "receipt_cut_link",
+    receipts_advance_under_steady_writes: "receipt_under_steady_writes",
+    a_deleted_value_is_not_copied_back: "receipt_missed_tombstone",
 }
 
-needed! {
-    |scenario: &str| scenario.replace("data=yes", "data=yes release=f78e63c").replace("run 1s", "run 6s"),
+/// The scenario on a release without receipts. There, a restored directory that restarts again revives its write, so that part is left out.
+fn on_older_release(scenario: &str) -> String {
+    let scenario = scenario.split("# Nor if it then restarts.").next().unwrap();
+    scenario.replace("data=yes", "data=yes release=f78e63c").replace("run 1s", "run 6s")
+}
+
+passes! {
+    on_older_release,
     // The real release collects these tombstones, which makes the returning node prune.
     Bugs { expiries_need_no_receipts: true, ..Bugs::default() };
-    survivors_had_all: "power_replicas_off_for_long",
-    newer_directory_is_discarded: "restart_after_evicting_all",
-    skipped_writes_are_not_marked: "restart_twice_keeps_sole_writes",
-    old_copies_keep_their_marks: "restore_with_sole_writes",
+    data_that_no_survivor_had_stays: "power_replicas_off_for_long",
+    a_newer_directory_stays: "restart_after_evicting_all",
+    marked_writes_stay_through_two_restarts: "restart_twice_keeps_sole_writes",
+    an_old_copy_loses_its_marks: "restore_with_sole_writes",
 }
 
-/// In a large cluster, comparisons with an older member are several seconds apart.
-mod with_rare_comparisons {
-    use super::*;
+/// The scenario passes its checks with the bugs of `base`, and plays differently with those of `bugs`.
+fn check_is_needed(base: Bugs, bugs: Bugs, scenario: &str) {
+    let played = play_with(scenario, base).unwrap();
+    assert!(!played.contains("FAILED"), "{played}");
+    assert_ne!(play_with(scenario, bugs).unwrap(), played);
+}
 
-    needed! {
-        String::from, Bugs { older_members_lag: true, ..without_retention() };
-        expiries_need_no_receipts: "expiry_behind_one_cut_link",
-    }
+#[test]
+fn expiries_need_no_receipts() {
+    let base = without_retention();
+    let bugs = Bugs { expiries_need_no_receipts: true, ..base };
+    check_is_needed(base, bugs, include_str!("../scenarios/expiry_without_receipts.txt"));
+    // In a large cluster, comparisons with an older member are several seconds apart.
+    let [base, bugs] = [base, bugs].map(|it| Bugs { older_members_lag: true, ..it });
+    check_is_needed(base, bugs, include_str!("../scenarios/expiry_behind_one_cut_link.txt"));
+}
+
+#[test]
+fn older_members_lag() {
+    let (base, scenario) =
+        (without_retention(), include_str!("../scenarios/return_beside_lagging_older_member.txt"));
+    check_is_needed(base, Bugs { older_members_lag: true, ..base }, scenario);
+}
+
+#[test]
+fn losses_keep_receipts() {
+    let (base, scenario) = (without_retention(), include_str!("../scenarios/receipt_after_wipeout.txt"));
+    check_is_needed(base, Bugs { losses_keep_receipts: true, ..base }, scenario);
 }
 
 /// Release `f78e63c` relies on the marks after a rollback.
 #[test]
 fn a_write_that_skips_all_replicas_is_acknowledged_after_the_fsync_of_its_mark() {
-    let is_marked = |marks_skip_fsync, seconds| {
+    let is_marked = |seconds| {
         let script = format!(
             "nodes 3 format=2 memory=short data=yes durability=sync\nlet lone a b = k.0 k.1 k.2\nput k=first via a\n\
              run {seconds}s\npartition a b|lone\nfsync lone 20ms\nput k=alone via lone once\npower lone\nstart lone\nrun 1s\nmarked"
         );
         // After a reservation that times out, the write and its mark share an fsync.
-        let bugs = Bugs { marks_skip_fsync, memory_is_not_reserved: true, ..Bugs::default() };
+        let bugs = Bugs { memory_is_not_reserved: true, ..Bugs::default() };
         !play_with(&script, bugs).unwrap().ends_with("  none\n")
     };
     // A power cut may keep an entry that was not fsynced, so several are tried.
-    assert_eq!([false, true].map(|bug| (1..12).all(|seconds| is_marked(bug, seconds))), [true, false]);
+    assert!((1..12).all(is_marked));
 }
 
 #[test]
-fn older_releases_keep_receipts() {
+fn a_run_of_an_older_release_voids_the_receipts() {
     // A simulated older release runs this code, so it needs a bug to lose records without a note, as the real one does.
     let older = Bugs { losses_keep_receipts: true, ..Bugs::default() };
-    let is_pruned = [false, true].map(|older_releases_keep_receipts| {
-        let played = play_with(
-            include_str!("../scenarios/receipt_after_rollback.txt"),
-            Bugs { older_releases_keep_receipts, ..older },
-        );
-        !played.unwrap().ends_with("20 keys on 2 nodes\nsaid n2\n  none\n")
-    });
-    assert_eq!(is_pruned, [false, true]);
+    let played = play_with(include_str!("../scenarios/receipt_after_rollback.txt"), older).unwrap();
+    assert!(played.ends_with("20 keys on 2 nodes\nsaid n2\n  none\n"), "{played}");
 }

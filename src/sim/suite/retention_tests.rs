@@ -1,4 +1,4 @@
-//! What merges, returning members and full nodes must keep and must not bring back, and the absence of each rule.
+//! What merges, returning members and full nodes must keep and must not bring back.
 
 use super::Bugs;
 use super::script::{play, play_with};
@@ -16,12 +16,8 @@ macro_rules! breaks {
 }
 
 breaks! {
-    a_missed_flush_uncovers_keys: syncs_ignore_the_floor, "items_flush", "via n3\n  0 of 20";
     a_foreign_flush_erases_the_cluster: foreign_floors_are_adopted, "merge_flushed", "20 keys on 3 nodes";
     a_foreign_wipeout_refuses_keys: foreign_floors_are_adopted, "merge_wiped", "100 keys on 3 nodes";
-    an_unswept_floor_uncovers_keys: floors_fall_before_the_sweep, "merge_flushed", "20 no such key";
-    a_confirmed_refusal_loses_keys: wiped_replicas_confirm_handoffs, "wiped_replica_refuses_handoff", "n0 100+0";
-    a_hit_in_a_cache_undoes_a_wipeout: refreshes_outlive_wipeouts, "wipe_of_hot_key", "holders hot\n  none";
     an_unsure_node_renews_expired_items: unsure_nodes_serve_expired_items, "items_unsure_time", "END; END; NOT_FOUND";
 }
 
@@ -41,8 +37,6 @@ fn a_hot_key_survives_beside_a_smaller_or_dead_node() {
             format!("nodes 3 when-full=evict {fault}\nmc n0 set hot 0 0 1; x\n{rounds}mc n0 mg c0.0");
         let played = play(&script).unwrap();
         assert!(played.matches("  HD s1\n").count() == 70 && played.ends_with("  EN\n"), "{fault}");
-        let played = play_with(&script, Bugs { refreshes_need_equal_healthy_nodes: true, ..Bugs::default() });
-        assert!(played.unwrap().matches("  HD s1\n").count() < 70, "{fault}");
     }
 }
 

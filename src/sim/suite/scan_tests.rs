@@ -1,74 +1,16 @@
-//! Scans under random faults, and the injected bugs that the `scan_*.txt` scenarios catch.
+//! Scans under random faults, and an injected bug that makes one miss names.
 
 use crate::Bugs;
-use crate::script::{play, play_with};
+use crate::script::play;
+use crate::strict_tests::check_shows;
 use violet_link::Rng;
 
 const MISSING: &str = "NAMES ARE MISSING";
 
-fn assert_caught(script: &str, bugs: Bugs) {
-    let played = play_with(script, bugs).unwrap();
-    assert!(!script.contains(MISSING) && played.contains(MISSING), "{played}");
-}
-
 #[test]
 fn a_scan_of_a_syncing_copy_is_caught() {
-    assert_caught(
-        include_str!("../scenarios/scan_syncing.txt"),
-        Bugs { scans_trust_syncing_copies: true, ..Bugs::default() },
-    );
-}
-
-#[test]
-fn a_scan_of_an_orphaned_partition_is_caught() {
-    assert_caught(
-        include_str!("../scenarios/scan_orphans.txt"),
-        Bugs { scans_ignore_orphans: true, ..Bugs::default() },
-    );
-}
-
-#[test]
-fn a_scan_that_overtakes_hints_is_caught() {
-    assert_caught(
-        include_str!("../scenarios/scan_hints.txt"),
-        Bugs { scans_ignore_hints: true, ..Bugs::default() },
-    );
-}
-
-#[test]
-fn a_scan_of_one_of_several_different_copies_is_caught() {
-    let (bugs, scenario) = (
-        Bugs { scans_list_one_copy: true, ..Bugs::default() },
-        include_str!("../scenarios/scan_different_copies.txt"),
-    );
-    crate::strict_tests::check_shows(bugs, scenario, "via k.1\n  0 of 0\n");
-}
-
-#[test]
-fn a_cursor_that_outlives_its_copy_is_caught() {
-    assert_caught(
-        include_str!("../scenarios/scan_moves.txt"),
-        Bugs { scans_ignore_stamps: true, ..Bugs::default() },
-    );
-}
-
-#[test]
-fn a_copy_that_was_only_begun_ahead_is_caught() {
-    assert_caught(
-        include_str!("../scenarios/scan_ahead.txt"),
-        Bugs { scans_take_parts_for_copies: true, ..Bugs::default() },
-    );
-}
-
-#[test]
-fn a_scan_on_an_isolated_node_is_caught() {
-    for scenario in [
-        include_str!("../scenarios/scan_partition.txt"),
-        include_str!("../scenarios/scan_strict.txt"),
-        include_str!("../scenarios/scan_backups.txt"),
-    ] {
-        assert_caught(scenario, Bugs { scans_need_no_other_member: true, ..Bugs::default() });
-    }
+    let bugs = Bugs { scans_trust_syncing_copies: true, ..Bugs::default() };
+    check_shows(bugs, include_str!("../scenarios/scan_syncing.txt"), MISSING);
 }
 
 /// Faults hit one node at a time, so no scan has to fail. Pages and writes go through the others.

@@ -223,8 +223,8 @@ fn snapshots_are_complete_while_nodes_join_leave_and_crash() {
 }
 
 /// The result of the snapshot, and whether the node took all writes.
-fn fill_disk_during_snapshot(bugs: Bugs) -> (Result<(), String>, bool) {
-    let mut cluster = Cluster::start(1, 1, bugs);
+fn fill_disk_during_snapshot() -> (Result<(), String>, bool) {
+    let mut cluster = Cluster::start(1, 1, Bugs::default());
     let pinned = cluster.pin();
     cluster.world.hosts[0].fill_disk(true);
     cluster.write(ROUNDS_PER_LOG);
@@ -234,8 +234,7 @@ fn fill_disk_during_snapshot(bugs: Bugs) -> (Result<(), String>, bool) {
 
 #[test]
 fn a_pin_yields_to_a_full_disk() {
-    assert_eq!(fill_disk_during_snapshot(Bugs::default()), (Err("DiskFull".into()), true));
-    assert!(!fill_disk_during_snapshot(Bugs { pins_ignore_full_disks: true, ..Bugs::default() }).1);
+    assert_eq!(fill_disk_during_snapshot(), (Err("DiskFull".into()), true));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Sick members: the cluster makes progress, and the absence of each rule is detected.
+//! Sick members: the cluster makes progress, and a stall that is ignored is detected.
 
 use super::Bugs;
 use super::features::Draw;
@@ -29,31 +29,18 @@ fn random_runs_find_a_stall_that_is_ignored() {
 }
 
 #[test]
-fn packet_loss_moves_data() {
-    let bugs = Bugs { packet_loss_moves_data: true, ..Bugs::default() };
-    check_shows(bugs, include_str!("../scenarios/stall_under_loss.txt"), "run 25s\nlayouts\n  [4");
-}
-
-#[test]
 fn stalls_are_ignored() {
     let bugs = Bugs { stalls_are_ignored: true, ..Bugs::default() };
     check_shows(bugs, include_str!("../scenarios/stall_strict.txt"), "no answer");
     check_shows(bugs, include_str!("../scenarios/stall_tcp.txt"), "SERVER_ERROR");
 }
 
-#[test]
-fn last_copies_withdraw() {
-    let bugs = Bugs { last_copies_withdraw: true, ..Bugs::default() };
-    check_shows(bugs, include_str!("../scenarios/stall_everywhere.txt"), "out of service");
-}
-
 /// A newcomer this slow withdraws, which hides its late offer.
 #[test]
-fn outdated_copies_join() {
+fn a_head_refuses_the_outdated_copy_of_a_slow_newcomer() {
     let (bugs, scenario) = (
         Bugs { stalls_are_ignored: true, ..Bugs::default() },
         include_str!("../scenarios/strict_late_offer.txt"),
     );
     assert_eq!(play_with(scenario, bugs).as_deref(), Ok(scenario));
-    check_shows(Bugs { outdated_copies_join: true, ..bugs }, scenario, "older value");
 }

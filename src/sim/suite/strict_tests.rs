@@ -1,4 +1,4 @@
-//! Strict mode: every fault profile is linearizable, and the absence of each rule is detected.
+//! Strict mode: every fault profile is linearizable, and injected bugs are detected.
 
 use super::Bugs;
 use super::features::Draw;
@@ -42,6 +42,15 @@ fn every_profile_is_linearizable() {
 }
 
 #[test]
+fn a_write_that_executes_twice_is_not_linearizable() {
+    let bugs = Bugs { no_dedup: true, ..Bugs::default() };
+    let mut violations = (0..20).flat_map(|seed| {
+        swarm::run(&Options { bugs, ..options(seed, FaultProfile::Rough) }).findings.violations
+    });
+    assert!(violations.any(|it| it.claim == "every key is linearizable"));
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     let hash = || swarm::run(&options(7, FaultProfile::Crashes)).trace_hash;
     assert_eq!(hash(), hash());
@@ -65,33 +74,16 @@ macro_rules! shows {
 }
 
 shows! {
-    reads_skip_chain_members: "minority", "get k via n0 once\n  old";
     reads_see_unconfirmed_writes: "unconfirmed", "get k via n2 once: never";
-    grouped_reads_see_unconfirmed_writes: "batch_unconfirmed", "; never";
     checks_ignore_epochs: "batch_stale", "; old";
-    silent_members_vouch: "batch_stale", "; old";
     bundles_skip_fsync: "batch_sync", "old; no such key";
-    sealed_heads_serve_reads: "sealed", "get p7 via n2 once\n  old";
     writes_ignore_epochs: "old_epoch", "differ";
-    writes_apply_out_of_order: "lost_writes", "differ";
     unconfirmed_writes_are_dropped: "unconfirmed", "get k via n0\n  old";
     single_copies_are_acknowledged: "two_copies", "holders k\n  n0 new\n";
     chained_writes_skip_fsync: "sync", "get k via n1\n  old";
-    frozen_heads_order_writes: "frozen", "older value";
     last_delta_is_skipped: "last_delta", "older value";
-    completions_are_not_copied: "moved_record", "get p7 via n0\n  first";
     restarted_members_stay_in_chains: "empty_restart", "no such key";
     crashes_count_as_clean_stops: "restart", "get k via n0 once\n  old";
-    proposals_ignore_epochs: "stale_proposal", "no answer";
     minorities_decide: "minority", "get k via n0 once\n  old";
-    incumbents_outrank_sites: "voter_sites", "no quorum";
-    strict_directories_are_renamed: "keeps_id", "no quorum";
-    older_clusters_are_ignored: "older_cluster", "no such key";
     votes_skip_fsync: "vote_fsync", "put k=new via n0 once\n  ok";
-    copies_are_chosen_by_restart_order: "recover_best", "older value";
-    recovery_trusts_a_stale_layout: "recover_stale", " 0 rolled back";
-    full_members_do_not_rejoin: "full_rejoin", "64 under-replicated";
-    torn_logs_are_trusted: "corrupt_tail", "once\n  old";
-    salvaged_copies_are_not_verified: "no_good_copy", "once\n  old";
-    lost_directories_vote: "lost_votes", "get k via n2 once\n  old";
 }

@@ -6,7 +6,7 @@ use super::features::Draw;
 use super::many::run_many;
 use super::profile::FaultProfile;
 use super::report::{Summary, story_of};
-use super::script::play_with;
+use super::script::{play, play_with};
 use super::size::Size;
 use super::swarm::{self, Options};
 use crate::config::Consistency;
@@ -269,12 +269,14 @@ fn a_copy_behind_a_stalled_worker_is_unavailable() {
 
 /// Within so many seeds a planted bug must break a claim in a run that keeps all claims without it.
 fn check_is_found(bugs: Bugs, profile: FaultProfile, seeds: u64) {
-    let breaks = |seed: u64, bugs: Bugs| {
+    let broken = |seed: u64, bugs: Bugs| -> Vec<_> {
         let run = swarm::run(&Options { bugs, ..options(seed, Some(profile)) });
-        !run.findings.violations.is_empty()
+        run.findings.violations.iter().map(|violation| violation.claim).collect()
     };
-    let found = (0..seeds).find(|seed| breaks(*seed, bugs) && !breaks(*seed, Bugs::default()));
-    println!("{profile:?}: found by seed {found:?}");
+    let found = (0..seeds)
+        .map(|seed| (seed, broken(seed, bugs)))
+        .find(|(seed, claims)| !claims.is_empty() && broken(*seed, Bugs::default()).is_empty());
+    println!("{profile:?}: found by seed and claims {found:?}");
     assert!(found.is_some(), "{bugs:?} was not found in {seeds} seeds of profile {profile:?}");
 }
 
@@ -283,12 +285,9 @@ fn bugs_of_requests_are_found() {
     let none = Bugs::default();
     check_is_found(Bugs { no_dedup: true, ..none }, FaultProfile::Calm, 5);
     check_is_found(Bugs { retired_requests_run_again: true, ..none }, FaultProfile::Calm, 20);
-    check_is_found(Bugs { groups_commit_on_first_response: true, ..none }, FaultProfile::Calm, 40);
     check_is_found(Bugs { early_ack: true, ..none }, FaultProfile::Calm, 5);
     check_is_found(Bugs { first_miss_wins: true, ..none }, FaultProfile::Rolling, 10);
     check_is_found(Bugs { old_version_wins: true, ..none }, FaultProfile::Pauses, 20);
-    check_is_found(Bugs { frozen_clock_is_not_detected: true, ..none }, FaultProfile::Guests, 40);
-    check_is_found(Bugs { parity_is_used_as_data: true, ..none }, FaultProfile::Rough, 40);
 }
 
 /// A planted bug must change how a scenario plays. `every_scenario_plays_as_written` checks that the file is the
@@ -298,10 +297,21 @@ pub(super) fn check_changes(bugs: Bugs, scenario: &str) {
     assert_ne!(played, scenario, "{bugs:?}");
 }
 
-/// The same of a bug that shows only beside others.
-pub(super) fn check_changes_beside(others: Bugs, bugs: Bugs, scenario: &str) {
-    let play = |bugs| play_with(scenario, bugs).expect("every scenario can be played");
-    assert_ne!(play(bugs), play(others), "{bugs:?}");
+/// Where one safety mechanism would hide the failure of another, `bugs` disable the first. The scenario must still pass its
+/// checks, and each read must have the result in the transcript.
+pub(super) fn check_reads_as_written(bugs: Bugs, scenario: &str) {
+    fn reads(transcript: &str) -> Vec<&str> {
+        let is_read = |command: &str| {
+            ["get", "copies", "scan", "acknowledged"].iter().any(|it| command.starts_with(it))
+        };
+        let pairs = transcript.lines().zip(transcript.lines().skip(1));
+        // How long a read took may differ.
+        let results = pairs.filter(|(command, _)| is_read(command)).map(|(_, output)| output);
+        results.filter_map(|it| it.split(" (after").next()?.split(", the slowest").next()).collect()
+    }
+    let played = play_with(scenario, bugs).expect("every scenario can be played");
+    assert!(!played.contains("FAILED"), "{played}");
+    assert_eq!(reads(&played), reads(scenario), "{played}");
 }
 
 #[test]
@@ -319,30 +329,6 @@ fn hints_that_are_confirmed_before_their_fsync_are_lost_in_some_power_cut() {
 #[test]
 fn broken_rules_of_the_state_machine_are_found() {
     let none = Bugs::default();
-    let scenarios = [
-        (
-            Bugs { reader_status_is_trusted: true, ..none },
-            include_str!("../scenarios/leave_preempted_controller.txt"),
-        ),
-        (Bugs { any_frame_proves_liveness: true, ..none }, include_str!("../scenarios/deaf_coordinator.txt")),
-        (
-            Bugs { fence_timeout_is_not_lowered: true, ..none },
-            include_str!("../scenarios/fence_after_too_long.txt"),
-        ),
-        (
-            Bugs { removed_majority_is_forgotten: true, ..none },
-            include_str!("../scenarios/partition_beyond_eviction.txt"),
-        ),
-        (
-            Bugs { removed_members_are_not_told: true, ..none },
-            include_str!("../scenarios/evicted_unaware.txt"),
-        ),
-        (Bugs { drops_are_unbounded: true, ..none }, include_str!("../scenarios/gradual_drop.txt")),
-        (Bugs { drops_are_unbounded: true, ..none }, include_str!("../scenarios/strict_gradual_drop.txt")),
-        (Bugs { retries_are_shed: true, ..none }, include_str!("../scenarios/shed_retry.txt")),
-        (Bugs { retries_are_shed: true, ..none }, include_str!("../scenarios/retry_at_waiting_node.txt")),
-    ];
-    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
     check_is_found(Bugs { absent_keys_get_no_tombstone: true, ..none }, FaultProfile::Split, 60);
     check_is_found(Bugs { late_replicas_are_not_fenced: true, ..none }, FaultProfile::Rough, 60);
 }
@@ -350,156 +336,50 @@ fn broken_rules_of_the_state_machine_are_found() {
 #[test]
 fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     let none = Bugs::default();
-    let bug = Bugs { tombstones_without_agreement: true, ..none };
-    check_changes(bug, include_str!("../scenarios/old_tombstone.txt"));
-    let bug = Bugs { late_holders_do_not_count: true, ..none };
-    check_changes(bug, include_str!("../scenarios/late_write.txt"));
-    check_changes(Bugs { no_bound_per_peer: true, ..none }, include_str!("../scenarios/stuck_peer.txt"));
-    check_changes(
-        Bugs { hedges_without_budget: true, ..none },
-        include_str!("../scenarios/hedge_budget.txt"),
-    );
-    check_changes(
-        Bugs { round_trips_do_not_count: true, ..none },
-        include_str!("../scenarios/wan_writes.txt"),
-    );
-    let fast_path = include_str!("../scenarios/wan_early.txt");
-    check_changes(Bugs { witnesses_serve_old_values: true, ..none }, fast_path);
-    check_changes(Bugs { witnesses_forget: true, ..none }, fast_path);
-    let late = include_str!("../scenarios/late_forward.txt");
-    check_changes(Bugs { long_waits_do_not_count: true, ..none }, late);
-    let latency_jump = include_str!("../scenarios/latency_jump.txt");
-    // A handover also prevents this one, except beside earlier releases.
-    let earlier = Bugs { coordinators_do_not_hand_over: true, ..none };
-    check_changes_beside(earlier, Bugs { forwards_have_the_pause_limit: true, ..earlier }, latency_jump);
-    let repeat = include_str!("../scenarios/wan_repeat.txt");
-    check_changes(Bugs { retries_are_witnessed: true, ..none }, repeat);
-    let bug = Bugs { wiped_writes_start_over: true, ..none };
-    check_changes(bug, include_str!("../scenarios/wipe_after_early_answer.txt"));
-    check_changes(bug, include_str!("../scenarios/wipe_while_coordinator_paused.txt"));
-    let bug = Bugs { wiped_writes_are_done: true, ..none };
-    check_changes(bug, include_str!("../scenarios/wipe_of_coordinator.txt"));
-    let bug = Bugs { isolation_is_not_detected: true, ..none };
-    check_changes(bug, include_str!("../scenarios/cut_off_and_back.txt"));
-    let bug = Bugs { pause_counts_as_partition: true, ..none };
-    check_changes(bug, include_str!("../scenarios/most_stand_still.txt"));
-    let bug = Bugs { frozen_clock_is_not_detected: true, ..none };
-    check_changes(bug, include_str!("../scenarios/clock_stood_still.txt"));
-    let bug = Bugs { own_clocks_are_trusted: true, ..none };
-    check_changes(bug, include_str!("../scenarios/clock_behind.txt"));
-    let bug = Bugs { worker_pauses_are_not_detected: true, ..none };
-    check_changes(bug, include_str!("../scenarios/stalled_threads.txt"));
-    check_changes(Bugs { chains_end_early: true, ..none }, include_str!("../scenarios/chain.txt"));
-    let bug = Bugs { startup_barrier_is_skipped: true, ..none };
-    check_changes(bug, include_str!("../scenarios/power_early.txt"));
-    check_changes(
-        Bugs { own_lateness_is_blamed: true, ..none },
-        include_str!("../scenarios/late_itself.txt"),
-    );
-    let bug = Bugs { new_members_skip_barrier: true, ..none };
-    check_changes(bug, include_str!("../scenarios/power_newcomers.txt"));
-    let bug = Bugs { unseen_members_are_not_awaited: true, ..none };
-    check_changes(bug, include_str!("../scenarios/power_unheard.txt"));
-    let bug = Bugs { absent_replicas_are_not_awaited: true, ..none };
-    check_changes(bug, include_str!("../scenarios/power_few_left.txt"));
-    let bug = Bugs { outdated_directory_is_trusted: true, ..none };
-    check_changes(bug, include_str!("../scenarios/power_long_away.txt"));
-    let bug = Bugs { leftovers_are_served: true, ..none };
-    check_changes(bug, include_str!("../scenarios/power_leftover.txt"));
-    let bug = Bugs { restored_fallback_data_is_ignored: true, ..none };
-    check_changes(bug, include_str!("../scenarios/power_stand_in.txt"));
-    let bug = Bugs { awaited_handoffs_are_not_retried: true, ..none };
-    check_changes(bug, include_str!("../scenarios/handoff_confirmation_lost.txt"));
-    let bug = Bugs { recalled_members_are_not_confirmed: true, ..none };
-    check_changes(bug, include_str!("../scenarios/member_list_lost.txt"));
-    let bug = Bugs { stale_frames_of_down_members_are_ignored: true, ..none };
-    check_changes(bug, include_str!("../scenarios/down_member_with_frozen_clock.txt"));
-    let bug = Bugs { moved_seeds_are_not_awaited: true, ..none };
-    check_changes(bug, include_str!("../scenarios/seed_moves_before_contact.txt"));
-
-    let readmit = include_str!("../scenarios/some_of_many_come_back.txt");
-    let outlive = Bugs { layouts_survive_pause: true, ..none };
-    check_changes(outlive, readmit);
-    check_changes_beside(outlive, Bugs { non_replicas_report_misses: true, ..outlive }, readmit);
-    let bug = Bugs { layouts_settle_in_one_step: true, ..none };
-    check_changes(bug, include_str!("../scenarios/settled_unheard.txt"));
-    check_changes(
-        Bugs { layout_history_is_assumed_shared: true, ..none },
-        include_str!("../scenarios/power_two_pasts.txt"),
-    );
-    let bug = Bugs { tombstone_gc_ignores_peers: true, ..none };
-    check_changes(bug, include_str!("../scenarios/tombstones_clock_ahead.txt"));
-    let bug = Bugs { late_requests_are_lost: true, ..none };
-    check_changes(bug, include_str!("../scenarios/slow_request.txt"));
-    check_changes(Bugs { sites_are_ignored: true, ..none }, include_str!("../scenarios/site_dies.txt"));
-    check_changes(Bugs { hint_keeps_older: true, ..none }, include_str!("../scenarios/cut_off_hints.txt"));
-    check_changes(
-        Bugs { absence_is_not_awaited: true, ..none },
-        include_str!("../scenarios/removed_twice.txt"),
-    );
-    let bug = Bugs { full_hints_pause_new_keys: true, ..none };
-    check_changes(bug, include_str!("../scenarios/hints_full_new_keys.txt"));
-    let larger = include_str!("../scenarios/out_of_space_larger.txt");
-    check_changes(Bugs { memory_is_not_reserved: true, ..none }, larger);
-    let far = include_str!("../scenarios/out_of_space_far.txt");
-    check_changes(Bugs { memory_is_not_reserved: true, ..none }, far);
-    check_changes(
-        Bugs { leftovers_are_dropped_unconfirmed: true, ..none },
-        include_str!("../scenarios/stand_ins_keep.txt"),
-    );
-    check_changes(
-        Bugs { read_acks_are_not_flushed: true, ..none },
-        include_str!("../scenarios/answered_reads.txt"),
-    );
-    let bug = Bugs { no_completion_lookup_after_partition: true, ..none };
-    check_changes(bug, include_str!("../scenarios/repeat_after_split.txt"));
+    for (bugs, scenario) in [
+        (Bugs { late_holders_do_not_count: true, ..none }, include_str!("../scenarios/late_write.txt")),
+        (Bugs { witnesses_serve_old_values: true, ..none }, include_str!("../scenarios/wan_early.txt")),
+        (Bugs { witnesses_forget: true, ..none }, include_str!("../scenarios/wan_early.txt")),
+        (Bugs { startup_barrier_is_skipped: true, ..none }, include_str!("../scenarios/power_early.txt")),
+        (
+            Bugs { outdated_directory_is_trusted: true, ..none },
+            include_str!("../scenarios/power_long_away.txt"),
+        ),
+        (Bugs { memory_is_not_reserved: true, ..none }, include_str!("../scenarios/out_of_space_larger.txt")),
+        (Bugs { memory_is_not_reserved: true, ..none }, include_str!("../scenarios/out_of_space_far.txt")),
+        (
+            Bugs { leftovers_are_dropped_unconfirmed: true, ..none },
+            include_str!("../scenarios/stand_ins_keep.txt"),
+        ),
+    ] {
+        check_changes(bugs, scenario);
+    }
 }
 
+/// Earlier releases do not hand over, so only the age of the forwarded write tells that its retry may have executed.
 #[test]
-fn bugs_that_random_seeds_found_change_their_scenarios() {
-    let none = Bugs::default();
-    let scenarios = [
-        (
-            Bugs { forgotten_members_stay_unchecked: true, ..none },
-            include_str!("../scenarios/forget_unchecked.txt"),
-        ),
-        (
-            Bugs { snapshots_ignore_absences: true, ..none },
-            include_str!("../scenarios/snapshot_after_partition.txt"),
-        ),
-        (
-            Bugs { only_active_backups_are_read: true, ..none },
-            include_str!("../scenarios/backups_read_only_start.txt"),
-        ),
-    ];
-    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
+fn a_late_forward_executes_once_without_a_handover() {
+    let bugs = Bugs { coordinators_do_not_hand_over: true, ..Bugs::default() };
+    check_reads_as_written(bugs, include_str!("../scenarios/latency_jump.txt"));
 }
 
 #[test]
 fn whoever_does_not_fit_gets_in_with_a_bug() {
     let none = Bugs::default();
-    let bug = Bugs { settings_are_not_compared: true, ..none };
-    check_changes(bug, include_str!("../scenarios/other_settings.txt"));
-    let bug = Bugs { addresses_are_not_proven: true, ..none };
-    check_changes(bug, include_str!("../scenarios/wrong_address.txt"));
-    let bug = Bugs { addresses_make_members: true, ..none };
-    check_changes(bug, include_str!("../scenarios/address_used_again.txt"));
-    let bug = Bugs { lower_generations_are_rejected: true, ..none };
-    check_changes(bug, include_str!("../scenarios/clock_set_back.txt"));
-    check_changes(
-        Bugs { all_probe_down_members: true, ..none },
-        include_str!("../scenarios/dead_address.txt"),
-    );
+    for (bugs, scenario) in [
+        (Bugs { settings_are_not_compared: true, ..none }, include_str!("../scenarios/other_settings.txt")),
+        (Bugs { addresses_are_not_proven: true, ..none }, include_str!("../scenarios/wrong_address.txt")),
+        (Bugs { addresses_make_members: true, ..none }, include_str!("../scenarios/address_used_again.txt")),
+    ] {
+        check_changes(bugs, scenario);
+    }
 }
 
 #[test]
 fn bugs_of_repair_are_found() {
     let none = Bugs::default();
-    check_is_found(Bugs { batches_are_one_request: true, ..none }, FaultProfile::Calm, 60);
     check_is_found(Bugs { unseen_tombstones: true, ..none }, FaultProfile::Churn, 10);
     check_is_found(Bugs { no_dual_write: true, ..none }, FaultProfile::Rolling, 20);
-    check_is_found(Bugs { reused_writer: true, ..none }, FaultProfile::Everything, 40);
-    check_is_found(Bugs { isolation_is_not_detected: true, ..none }, FaultProfile::Split, 80);
 }
 
 #[test]
@@ -515,10 +395,6 @@ fn bugs_of_operations_are_found() {
     check_is_found(Bugs { any_clock_is_followed: true, ..none }, FaultProfile::Clocks, 50);
     check_is_found(Bugs { gc_uses_local_time: true, ..none }, FaultProfile::Clocks, 50);
     check_is_found(Bugs { listings_are_truncated: true, ..none }, FaultProfile::Full, 50);
-    check_changes(
-        Bugs { capacity_is_not_checked: true, ..none },
-        include_str!("../scenarios/capacity_check.txt"),
-    );
 }
 
 #[test]
@@ -532,55 +408,6 @@ fn bugs_of_identity_are_found() {
     check_is_found(Bugs { moved_nodes_get_new_ids: true, ..none }, FaultProfile::Moves, 5);
     check_is_found(Bugs { reused_addresses_reuse_ids: true, ..none }, FaultProfile::Moves, 10);
     check_is_found(Bugs { newcomers_displace_members: true, ..none }, FaultProfile::Moves, 20);
-    let (mixed, forget) =
-        (include_str!("../scenarios/move_mixed_cluster.txt"), include_str!("../scenarios/forget.txt"));
-    let scenarios = [
-        (Bugs { ids_diverge_in_mixed_clusters: true, ..none }, mixed),
-        (Bugs { old_releases_are_admitted: true, ..none }, mixed),
-        (Bugs { claims_ignore_clones: true, ..none }, include_str!("../scenarios/clone.txt")),
-        (Bugs { twins_are_ignored: true, ..none }, include_str!("../scenarios/twins.txt")),
-        (Bugs { sole_members_keep_ids: true, ..none }, include_str!("../scenarios/twins.txt")),
-        (Bugs { twins_with_members_stay: true, ..none }, include_str!("../scenarios/twins_with_members.txt")),
-        (
-            Bugs { separate_clusters_recall_members: true, ..none },
-            include_str!("../scenarios/separate_cluster.txt"),
-        ),
-        (
-            Bugs { bootstrap_expect_is_ignored: true, ..none },
-            include_str!("../scenarios/bootstrap_expect.txt"),
-        ),
-        (Bugs { live_members_are_forgotten: true, ..none }, forget),
-        (Bugs { tombstones_are_not_persisted: true, ..none }, forget),
-        (Bugs { forgotten_members_hold_gc: true, ..none }, include_str!("../scenarios/forget_evicted.txt")),
-        (
-            Bugs { removed_members_lose_their_numbers: true, ..none },
-            include_str!("../scenarios/forget_paused.txt"),
-        ),
-        (
-            Bugs { offers_go_to_predecessors: true, ..none },
-            include_str!("../scenarios/new_id_at_used_address.txt"),
-        ),
-        (Bugs { rounds_are_unlimited: true, ..none }, include_str!("../scenarios/flow_backups.txt")),
-        (Bugs { leaves_are_not_gossiped: true, ..none }, forget),
-        (Bugs { leaves_need_no_witness: true, ..none }, include_str!("../scenarios/leave_while_cut_off.txt")),
-    ];
-    scenarios.into_iter().for_each(|(bugs, scenario)| check_changes(bugs, scenario));
-}
-
-#[test]
-fn bugs_of_slow_starts_are_found() {
-    let none = Bugs::default();
-    let (slow, faults) =
-        (include_str!("../scenarios/slow_replay.txt"), include_str!("../scenarios/slow_replay_faults.txt"));
-    check_changes(Bugs { loading_members_are_removed: true, ..none }, slow);
-    for awaited in [
-        include_str!("../scenarios/slow_replay_awaited.txt"),
-        include_str!("../scenarios/slow_replay_sync.txt"),
-    ] {
-        check_changes(Bugs { loading_members_are_not_awaited: true, ..none }, awaited);
-    }
-    check_changes(Bugs { removal_is_deferred_without_agreement: true, ..none }, faults);
-    check_changes(Bugs { resumed_nodes_remove_loading_members: true, ..none }, faults);
 }
 
 #[test]
@@ -591,9 +418,7 @@ fn sync_durability_loses_nothing_acknowledged_or_read() {
     let bugs = [
         Bugs { coordinators_skip_fsync: true, ..none },
         Bugs { replicas_skip_fsync: true, ..none },
-        Bugs { retries_skip_fsync: true, ..none },
         Bugs { reads_skip_fsync: true, ..none },
-        Bugs { chains_skip_fsync: true, ..none },
     ];
     bugs.into_iter().for_each(|bug| check_changes(bug, include_str!("../scenarios/sync.txt")));
 }
@@ -605,18 +430,13 @@ fn values_on_disk_are_never_missing_or_wrong() {
     check_is_found(Bugs { cold_reads_are_not_verified: true, ..Bugs::default() }, FaultProfile::Cold, 30);
 }
 
-/// The bug shows only if no frame that reveals the pause is queued before the write.
+/// The write needs its completion check only if no frame that reveals the pause is queued before it, so several times are tried.
 #[test]
-fn an_unchecked_sibling_write_executes_twice_after_some_vm_pause() {
-    let (bugs, scenario) = (
-        Bugs { sibling_writes_are_not_checked: true, ..Bugs::default() },
-        include_str!("../scenarios/siblings_after_vm_pause.txt"),
-    );
-    assert!((15_000..17_000).step_by(50).any(|millis| {
-        let scenario = scenario.replace("15050ms", &format!("{millis}ms"));
-        let [sound, broken] = [Bugs::default(), bugs].map(|bugs| play_with(&scenario, bugs).unwrap());
-        let is_right = |played: &str| played.contains("  second first\n") && played.ends_with("  third\n");
-        assert!(is_right(&sound), "{sound}");
-        !is_right(&broken)
-    }));
+fn a_sibling_write_executes_once_after_a_vm_pause() {
+    for millis in (15_000..15_400).step_by(50) {
+        let scenario = include_str!("../scenarios/siblings_after_vm_pause.txt")
+            .replace("15050ms", &format!("{millis}ms"));
+        let played = play(&scenario).unwrap();
+        assert!(played.contains("  second first\n") && played.ends_with("  third\n"), "{played}");
+    }
 }

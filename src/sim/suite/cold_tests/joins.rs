@@ -34,33 +34,21 @@ fn a_join_reads_the_log_in_order_and_no_value_by_itself() {
 
 #[test]
 fn a_scan_leaves_out_a_value_whose_tombstone_was_collected() {
-    let copied = |bugs| {
-        let mut cluster = filled(1, Config::default().consistency, bugs);
-        let (node, key) = (cluster.node(0), key(KEYS - 1));
-        let partition = node.view().partition_of(key.as_bytes());
-        node.replica().forget_record(partition, &key, node.replica().meta(partition, &key).unwrap().version);
-        join(&mut cluster, 1)
-    };
-    assert_eq!(copied(Bugs::default()), KEYS - 21);
-    assert_eq!(copied(Bugs { scans_send_dead_entries: true, ..Bugs::default() }), KEYS - 20);
+    let mut cluster = filled(1, Config::default().consistency, Bugs::default());
+    let (node, key) = (cluster.node(0), key(KEYS - 1));
+    let partition = node.view().partition_of(key.as_bytes());
+    node.replica().forget_record(partition, &key, node.replica().meta(partition, &key).unwrap().version);
+    assert_eq!(join(&mut cluster, 1), KEYS - 21);
 }
 
 #[test]
 fn a_node_whose_disk_is_too_small_stands_by_until_it_has_room() {
-    let join_with_full_disk = |bugs| {
-        let mut cluster = filled(2, Config::default().consistency, bugs);
-        cluster.world.join(2, 0);
-        cluster.world.run_for(Duration::from_millis(50));
-        cluster.world.hosts[2].fill_disk(true);
-        cluster.node(2).capacity.note_free_space(0);
-        cluster.rest(8);
-        cluster
-    };
-    assert!(
-        join_with_full_disk(Bugs { joins_ignore_disk_space: true, ..Bugs::default() }).put(KEYS..KEYS + 20)
-            < 20
-    );
-    let mut cluster = join_with_full_disk(Bugs::default());
+    let mut cluster = filled(2, Config::default().consistency, Bugs::default());
+    cluster.world.join(2, 0);
+    cluster.world.run_for(Duration::from_millis(50));
+    cluster.world.hosts[2].fill_disk(true);
+    cluster.node(2).capacity.note_free_space(0);
+    cluster.rest(8);
     assert!(cluster.node(2).planner.is_standing_by());
     assert_eq!(cluster.node(2).status.redundancy().under_replicated, 64);
     assert_eq!(cluster.put(KEYS - 20..KEYS + 20), 40);

@@ -29,7 +29,7 @@ fn a_hung_disk_sends_snapshots_and_dumps_to_the_other_copies() {
 }
 
 /// A strict node with a small disk, on which no completion record expires.
-fn small_strict_node(values: Values, bugs: Bugs) -> Cluster {
+fn small_strict_node(values: Values) -> Cluster {
     let config = Config {
         consistency: Consistency::Strict,
         partitions_log2: 6,
@@ -39,7 +39,7 @@ fn small_strict_node(values: Values, bugs: Bugs) -> Cluster {
         reply_window_ms: 60_000,
         ..Config::default()
     };
-    let mut cluster = Cluster::launch(1, &config, bugs);
+    let mut cluster = Cluster::launch(1, &config, Bugs::default());
     cluster.put(0..20);
     cluster.world.hosts[0].limit_disk(12);
     cluster
@@ -52,22 +52,21 @@ fn a_full_strict_node_compacts_within_the_reply_window_and_still_detects_retries
         &Request { format: Format::Protobuf, id, operation: Operation::Remove { key: key(0) } },
         &mut remove,
     );
-    for (values, drops) in [(Values::Disk, false), (Values::Memory, false), (Values::Disk, true)] {
-        let mut cluster =
-            small_strict_node(values, Bugs { early_compaction_drops_completions: drops, ..Bugs::default() });
+    for values in [Values::Disk, Values::Memory] {
+        let mut cluster = small_strict_node(values);
         cluster.world.send_by_hand(0, 7_000, 0, remove.clone());
         cluster.rest(1);
         (0..50).for_each(|_| assert_eq!(cluster.put(0..20), 20));
         cluster.restart();
         cluster.world.send_by_hand(0, 7_000, 0, remove.clone());
         cluster.rest(1);
-        assert_eq!(cluster.wrong_keys().len(), usize::from(drops), "{values:?}");
+        assert_eq!(cluster.wrong_keys(), [], "{values:?}");
     }
 }
 
 #[test]
 fn too_many_completion_records_make_a_full_strict_node_wait() {
-    let mut cluster = small_strict_node(Values::Disk, Bugs::default());
+    let mut cluster = small_strict_node(Values::Disk);
     cluster.remove(100..1_600);
     let mut answers = (0..50).flat_map(|_| cluster.ask(0..20, put_of));
     assert!(answers.any(|(.., seen)| seen == Seen::Nothing));

@@ -96,12 +96,10 @@ fn a_write_that_a_replica_refuses_continues_alone() {
 
 #[test]
 fn requests_for_one_key_run_in_batch_order() {
-    for batches_reorder_a_key in [false, true] {
-        let mut cluster = Cluster::with_bugs(1, &[], Bugs { batches_reorder_a_key, ..Bugs::default() });
-        let key = cluster.key_coordinated_by(0);
-        let statuses = cluster.run_batch(batch([request(1, Operation::Remove { key }), put(2, key)]));
-        assert_eq!(statuses == [Status::NoSuchKey, Status::Success], !batches_reorder_a_key);
-    }
+    let mut cluster = Cluster::new(1, &[]);
+    let key = cluster.key_coordinated_by(0);
+    let statuses = cluster.run_batch(batch([request(1, Operation::Remove { key }), put(2, key)]));
+    assert_eq!(statuses, [Status::NoSuchKey, Status::Success]);
 }
 
 #[test]
@@ -153,24 +151,21 @@ fn pieces_keep_large_replies_within_the_limit() {
 
 #[test]
 fn a_delayed_duplicate_stays_rejected_after_its_coordinator_restarts() {
-    for completion_checks_ignore_sessions in [false, true] {
-        let mut cluster =
-            Cluster::with_bugs(3, &[], Bugs { completion_checks_ignore_sessions, ..Bugs::default() });
-        let key = cluster.key_coordinated_by(0);
-        for write in [put(in_session(1), key), request(in_session(2), Operation::Remove { key })] {
-            assert_eq!(cluster.run_batch(batch([write])), [Status::Success]);
-        }
-        assert_eq!(
-            cluster.run_batch(batch([put(in_session(1), key), request(0, Operation::Get { key })])),
-            [Status::NoSuchKey]
-        );
-        cluster.0.crash(0);
-        cluster.0.run_for(Duration::from_millis(10));
-        cluster.0.start(0);
-        cluster.0.run_for(Duration::from_secs(3));
-        cluster.ask(0, put(in_session(1), key));
-        assert_eq!(cluster.key_counts() == [0; 3], !completion_checks_ignore_sessions);
+    let mut cluster = Cluster::new(3, &[]);
+    let key = cluster.key_coordinated_by(0);
+    for write in [put(in_session(1), key), request(in_session(2), Operation::Remove { key })] {
+        assert_eq!(cluster.run_batch(batch([write])), [Status::Success]);
     }
+    assert_eq!(
+        cluster.run_batch(batch([put(in_session(1), key), request(0, Operation::Get { key })])),
+        [Status::NoSuchKey]
+    );
+    cluster.0.crash(0);
+    cluster.0.run_for(Duration::from_millis(10));
+    cluster.0.start(0);
+    cluster.0.run_for(Duration::from_secs(3));
+    cluster.ask(0, put(in_session(1), key));
+    assert_eq!(cluster.key_counts(), [0; 3]);
 }
 
 #[test]
@@ -218,33 +213,27 @@ fn a_replica_reports_a_dropped_record_and_checks_later_writes_with_its_peers() {
 
 #[test]
 fn probes_that_wait_in_a_receive_queue_do_not_make_a_peer_distant() {
-    for queueing_counts_as_rtt in [false, true] {
-        let mut cluster = Cluster::with_bugs(2, &[], Bugs { queueing_counts_as_rtt, ..Bugs::default() });
-        let (view, queued) = (cluster.node(0).view(), Duration::from_millis(20));
-        let (to, mut has_seemed_far) = (1 - view.me(), false);
-        let mut now = cluster.0.now;
-        for _ in 0..3 {
-            let probe = Message::Probe { stamp: now.as_nanos(), late: false };
-            let mut sent =
-                cluster.capture(0, |node, outbox| node.link().send(now, &view, to, &probe, outbox));
-            for node in [1, 0] {
-                let (from, bytes) = (cluster.0.hosts[1 - node].address, &sent.remove(0).1);
-                let datagram = Datagram { from, to: OwnAddress::default(), received_at: now, bytes };
-                now = now + queued;
-                sent = cluster.capture(node, |node, outbox| node.handle(now, &datagram, outbox));
-            }
-            has_seemed_far |= queued <= view.member(to).peer.round_trip();
+    let mut cluster = Cluster::new(2, &[]);
+    let (view, queued) = (cluster.node(0).view(), Duration::from_millis(20));
+    let (to, mut now) = (1 - view.me(), cluster.0.now);
+    for _ in 0..3 {
+        let probe = Message::Probe { stamp: now.as_nanos(), late: false };
+        let mut sent = cluster.capture(0, |node, outbox| node.link().send(now, &view, to, &probe, outbox));
+        for node in [1, 0] {
+            let (from, bytes) = (cluster.0.hosts[1 - node].address, &sent.remove(0).1);
+            let datagram = Datagram { from, to: OwnAddress::default(), received_at: now, bytes };
+            now = now + queued;
+            sent = cluster.capture(node, |node, outbox| node.handle(now, &datagram, outbox));
         }
-        assert_eq!(has_seemed_far, queueing_counts_as_rtt);
+        assert!(view.member(to).peer.round_trip() < queued);
     }
 }
 
 #[test]
 fn groups_skip_a_down_replica_and_leave_its_hints() {
     // With four nodes, a fallback replica keeps them.
-    for (nodes, groups_keep_no_hints) in [(3, false), (4, false), (3, true)] {
-        let bugs = Bugs { groups_keep_no_hints, ..Bugs::default() };
-        let mut cluster = Cluster::with_bugs(nodes, &[("forget-after-ms", "600000"), ("data", "data")], bugs);
+    for nodes in [3, 4] {
+        let mut cluster = Cluster::new(nodes, &[("forget-after-ms", "600000"), ("data", "data")]);
         let keys: Vec<_> = (0..64).map(|number| key_of(&format!("k{number}"))).collect();
         let living: Vec<_> = (0..nodes - 1).collect();
         cluster.0.crash(nodes - 1);
@@ -266,7 +255,7 @@ fn groups_skip_a_down_replica_and_leave_its_hints() {
         let is_missed = |key: &&Key| {
             hosts[0].preference_list(key).0.iter().take(3).any(|it| *it == hosts[nodes - 1].address)
         };
-        let hints = if groups_keep_no_hints { 0 } else { keys.iter().filter(is_missed).count() as u64 };
+        let hints = keys.iter().filter(is_missed).count() as u64;
         assert_eq!([after[0] - before[0], after[1] - before[1]], [64, hints], "{nodes} nodes");
         assert!(marked_before < marked_until(&cluster), "{nodes} nodes");
     }

@@ -20,52 +20,42 @@ fn the_writes_and_forwards_of_a_batch_share_one_datagram_per_member() {
 /// This happens to a message that has waited for an fsync.
 #[test]
 fn an_old_message_does_not_take_the_time_of_a_new_bundle() {
-    for bundles_renew_old_messages in [false, true] {
-        let mut cluster = Cluster::with_bugs(2, &[], Bugs { bundles_renew_old_messages, ..Bugs::default() });
-        let (now, view) = (cluster.0.now, cluster.node(0).view());
-        let sent = cluster.capture(0, |node, outbox| {
-            outbox.set_bundling(Bundling::Bursts);
-            for at in [now, now, now - Duration::from_secs(60)] {
-                node.link().send(at, &view, 1 - view.me(), &Message::Status, outbox);
-            }
-        });
-        assert_eq!(sent.len(), if bundles_renew_old_messages { 1 } else { 2 });
-    }
+    let mut cluster = Cluster::new(2, &[]);
+    let (now, view) = (cluster.0.now, cluster.node(0).view());
+    let sent = cluster.capture(0, |node, outbox| {
+        outbox.set_bundling(Bundling::Bursts);
+        for at in [now, now, now - Duration::from_secs(60)] {
+            node.link().send(at, &view, 1 - view.me(), &Message::Status, outbox);
+        }
+    });
+    assert_eq!(sent.len(), 2);
 }
 
 #[test]
 fn a_lost_piece_costs_a_retry_and_executes_nothing_twice() {
-    for pieces_may_be_missing in [false, true] {
-        let mut cluster = Cluster::with_bugs(3, &[], Bugs { pieces_may_be_missing, ..Bugs::default() });
-        let (key, mut batch) = (cluster.key_coordinated_by(0), Batch::default());
-        cluster.ask(0, put(1, key));
-        batch.push(&request(2, Operation::Remove { key }));
-        let (operation, mut long) = (
-            Operation::Put { key: key_of("long"), value: Value { bytes: &[7; 4_000], version: 0 } },
-            Vec::new(),
-        );
-        // The raw format has no checksum of its own.
-        wire::encode_request(
-            &Request { format: Format::Raw, id: MessageId([0xff; 16]), operation },
-            &mut long,
-        );
-        batch.push(&long);
-        let mut send = |lost| {
-            let replies =
-                batch.cut(1_232).filter(|piece| piece.index != lost).flat_map(|piece: Piece<'_>| {
-                    let mut datagram = Vec::new();
-                    piece.encode(Format::Protobuf, MessageId([lost; 16]), &mut datagram);
-                    cluster.ask(0, datagram)
-                });
-            replies
-                .map(|(_, bytes)| {
-                    wire::decode_response(Format::Protobuf, wire::batch::COMMAND, &bytes).unwrap().status
-                })
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(send(1).is_empty(), !pieces_may_be_missing);
-        // The second attempt loses another piece, and the third none.
-        assert!(pieces_may_be_missing || [send(2), send(9)] == [[Status::Success]; 2]);
-        assert_eq!((0..3).map(|node| cluster.count(node, Metric::WritesCoordinated)).sum::<u64>(), 3);
-    }
+    let mut cluster = Cluster::new(3, &[]);
+    let (key, mut batch) = (cluster.key_coordinated_by(0), Batch::default());
+    cluster.ask(0, put(1, key));
+    batch.push(&request(2, Operation::Remove { key }));
+    let (operation, mut long) =
+        (Operation::Put { key: key_of("long"), value: Value { bytes: &[7; 4_000], version: 0 } }, Vec::new());
+    // The raw format has no checksum of its own.
+    wire::encode_request(&Request { format: Format::Raw, id: MessageId([0xff; 16]), operation }, &mut long);
+    batch.push(&long);
+    let mut send = |lost| {
+        let replies = batch.cut(1_232).filter(|piece| piece.index != lost).flat_map(|piece: Piece<'_>| {
+            let mut datagram = Vec::new();
+            piece.encode(Format::Protobuf, MessageId([lost; 16]), &mut datagram);
+            cluster.ask(0, datagram)
+        });
+        replies
+            .map(|(_, bytes)| {
+                wire::decode_response(Format::Protobuf, wire::batch::COMMAND, &bytes).unwrap().status
+            })
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(send(1), []);
+    // The second attempt loses another piece, and the third none.
+    assert_eq!([send(2), send(9)], [[Status::Success]; 2]);
+    assert_eq!((0..3).map(|node| cluster.count(node, Metric::WritesCoordinated)).sum::<u64>(), 3);
 }

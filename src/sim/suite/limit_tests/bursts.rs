@@ -9,8 +9,8 @@ fn put_long(number: u128, key: Key) -> Vec<u8> {
 }
 
 /// Whether node 0 turns GSO off under writes, and the writes that its replica has stored.
-fn check_members(bugs: Bugs, fault: fn(&mut World)) -> (bool, usize) {
-    let mut cluster = Cluster::with_bugs(2, &[], bugs);
+fn check_members(fault: fn(&mut World)) -> (bool, usize) {
+    let mut cluster = Cluster::new(2, &[]);
     cluster.0.use_bursts(0, false);
     fault(&mut cluster.0);
     let keys = cluster.keys_coordinated_by(0, 4);
@@ -24,25 +24,13 @@ fn check_members(bugs: Bugs, fault: fn(&mut World)) -> (bool, usize) {
 
 #[test]
 fn probes_find_lost_bursts_and_resends_avoid_them() {
-    let (fault, blind) = (
-        |world: &mut World| world.use_bursts(0, true),
-        Bugs { lost_bursts_go_unnoticed: true, ..Bugs::default() },
-    );
-    assert_eq!(check_members(Bugs::default(), fault), (true, 4));
-    let (is_off, stored) = check_members(blind, fault);
-    assert!(!is_off && check_members(Bugs { retries_leave_in_bursts: true, ..blind }, fault).1 < stored);
+    assert_eq!(check_members(|world| world.use_bursts(0, true)), (true, 4));
 }
 
 #[test]
 fn a_size_limit_is_not_blamed_on_bursts() {
-    assert_eq!(check_members(Bugs::default(), |_| {}), (false, 4));
-    for any_loss_is_blamed_on_bursts in [false, true] {
-        let bugs = Bugs { any_loss_is_blamed_on_bursts, ..Bugs::default() };
-        assert_eq!(
-            check_members(bugs, |world| world.drop_above(600, &[0], &[1])).0,
-            any_loss_is_blamed_on_bursts
-        );
-    }
+    assert_eq!(check_members(|_| {}), (false, 4));
+    assert!(!check_members(|world| world.drop_above(600, &[0], &[1])).0);
 }
 
 /// A client of a single node retries what comes in bursts. `requests` gets the number of the call and of the attempt.

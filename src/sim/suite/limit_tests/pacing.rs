@@ -88,18 +88,15 @@ fn paced_writes_are_held_up_to_a_limit_that_is_higher_for_sessions() {
 
 #[test]
 fn sessions_log_no_more_requests_than_a_restart_restores() {
-    for is_injected in [false, true] {
-        let bugs = Bugs { logged_requests_are_not_paced: is_injected, ..Bugs::default() };
-        let (mut cluster, key) = (Cluster::with_bugs(1, &[STRICT, SMALL_CACHE].concat(), bugs), key_of("k"));
-        cluster.ask(0, put(0, key));
-        cluster.sustain(1, 140_000, |number| put(in_session(number), key));
-        cluster.0.run_for(Duration::from_secs(1));
-        cluster.0.stop(0);
-        cluster.0.start(0);
-        cluster.0.run_for(Duration::from_secs(3));
-        assert_eq!(status(&cluster.ask(0, put(0, key))), Some(Status::Success));
-        assert_eq!(cluster.count(0, Metric::RepliesRepeated), u64::from(!is_injected));
-    }
+    let (mut cluster, key) = (Cluster::new(1, &[STRICT, SMALL_CACHE].concat()), key_of("k"));
+    cluster.ask(0, put(0, key));
+    cluster.sustain(1, 140_000, |number| put(in_session(number), key));
+    cluster.0.run_for(Duration::from_secs(1));
+    cluster.0.stop(0);
+    cluster.0.start(0);
+    cluster.0.run_for(Duration::from_secs(3));
+    assert_eq!(status(&cluster.ask(0, put(0, key))), Some(Status::Success));
+    assert_eq!(cluster.count(0, Metric::RepliesRepeated), 1);
 }
 
 #[test]

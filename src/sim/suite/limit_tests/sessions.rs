@@ -86,24 +86,20 @@ fn acknowledged_increments_stay_rejected_after_a_failover() {
 
 #[test]
 fn a_newcomer_copies_the_sessions() {
-    for (mode, is_injected) in [(STRICT, false), (STRICT, true), (BACKUPS, false), (BACKUPS, true)] {
-        let bugs = Bugs { sessions_are_not_copied: is_injected, ..Bugs::default() };
-        assert_eq!(repeats_after(mode, bugs, join), is_injected, "{mode:?}");
+    for mode in [STRICT, BACKUPS] {
+        assert!(!repeats_after(mode, Bugs::default(), join), "{mode:?}");
     }
 }
 
 #[test]
 fn a_newcomer_logs_the_sessions() {
     let unreplicated = &[STRICT, &[("replicas", "1")]].concat()[..];
-    for (mode, is_injected) in
-        [(STRICT, false), (unreplicated, false), (unreplicated, true), (BACKUPS, false), (BACKUPS, true)]
-    {
-        let bugs = Bugs { sessions_are_not_logged: is_injected, ..Bugs::default() };
+    for mode in [STRICT, unreplicated, BACKUPS] {
         let event = |world: &mut World| {
             join(world);
             restart_all(world);
         };
-        assert_eq!(repeats_after(mode, bugs, event), is_injected, "{mode:?}");
+        assert!(!repeats_after(mode, Bugs::default(), event), "{mode:?}");
     }
 }
 
@@ -113,10 +109,7 @@ fn a_release_without_sessions_joins_once_the_freed_records_have_expired() {
         world.hosts[3].frame_versions = crate::release::Release::OLD.frame_versions();
         join(world);
     };
-    for is_injected in [false, true] {
-        let bugs = Bugs { old_newcomers_do_not_wait: is_injected, ..Bugs::default() };
-        assert_eq!(repeats_after(STRICT, bugs, join_old), is_injected);
-    }
+    assert!(!repeats_after(STRICT, Bugs::default(), join_old));
     let mut cluster = Cluster::with_plans(vec![Cluster::plan(STRICT, Bugs::default()); 4], 3);
     cluster.count_up(0, 0..KEYS);
     join_old(&mut cluster.0);

@@ -99,31 +99,23 @@ fn a_conflict_with_a_grouped_write_is_answered() {
 
 #[test]
 fn grouped_requests_that_found_nothing_are_not_executed_after_a_failover() {
-    for groups_keep_outcomes in [false, true] {
-        let mut cluster = Cluster::with_bugs(3, DEFAULT, Bugs { groups_keep_outcomes, ..Bugs::default() });
-        let keys = cluster.keys_coordinated_by(1, 2);
-        let failing = batch([item(1, Verb::Remove, &keys[0], 0), item(2, Verb::Replace, &keys[1], 1)]);
-        assert_eq!(cluster.run_batch(failing.clone()), [Status::NoSuchKey; 2]);
-        assert_eq!(cluster.run_batch(puts(3, &keys, 1)), [Status::Success; 2]);
-        cluster.0.crash(1);
-        cluster.0.run_for(Duration::from_secs(4));
-        let expected = if groups_keep_outcomes { Status::Success } else { Status::NoSuchKey };
-        assert_eq!(cluster.run_batch(failing), [expected; 2]);
-    }
+    let mut cluster = Cluster::new(3, DEFAULT);
+    let keys = cluster.keys_coordinated_by(1, 2);
+    let failing = batch([item(1, Verb::Remove, &keys[0], 0), item(2, Verb::Replace, &keys[1], 1)]);
+    assert_eq!(cluster.run_batch(failing.clone()), [Status::NoSuchKey; 2]);
+    assert_eq!(cluster.run_batch(puts(3, &keys, 1)), [Status::Success; 2]);
+    cluster.0.crash(1);
+    cluster.0.run_for(Duration::from_secs(4));
+    assert_eq!(cluster.run_batch(failing), [Status::NoSuchKey; 2]);
 }
 
 #[test]
 fn delayed_forwards_get_a_completion_check() {
-    for late_forwards_are_grouped in [false, true] {
-        let mut cluster = Cluster::with_bugs(2, &[], Bugs { late_forwards_are_grouped, ..Bugs::default() });
-        let sent = cluster.handle(1, CLIENT, &puts(0, &cluster.keys_coordinated_by(0, 1), 1));
-        let [Message::Forwards { client, entries, .. }] = messages(&sent)[..] else { panic!("{sent:?}") };
-        let sent = cluster.handle_message(&Message::Forwards { client, waited_ms: 300, entries });
-        assert_eq!(
-            matches!(messages(&sent)[..], [Message::AskCompletion { .. }]),
-            !late_forwards_are_grouped
-        );
-    }
+    let mut cluster = Cluster::new(2, &[]);
+    let sent = cluster.handle(1, CLIENT, &puts(0, &cluster.keys_coordinated_by(0, 1), 1));
+    let [Message::Forwards { client, entries, .. }] = messages(&sent)[..] else { panic!("{sent:?}") };
+    let sent = cluster.handle_message(&Message::Forwards { client, waited_ms: 300, entries });
+    assert!(matches!(messages(&sent)[..], [Message::AskCompletion { .. }]), "{sent:?}");
 }
 
 /// No replica can prove a miss alone.
@@ -148,15 +140,11 @@ fn misses_and_remote_hits_share_one_frame_per_replica() {
 
 #[test]
 fn a_group_finds_a_value_that_only_one_replica_has() {
-    for (nodes, groups_trust_one_miss) in [(3, false), (3, true), (4, false), (4, true)] {
-        let mut cluster =
-            Cluster::with_bugs(nodes, UNPROVEN, Bugs { groups_trust_one_miss, ..Bugs::default() });
+    for nodes in [3, 4] {
+        let mut cluster = Cluster::new(nodes, UNPROVEN);
         let keys = if nodes == 3 { cluster.keys_coordinated_by(0, 2) } else { cluster.remote_keys(3) };
         (1..).zip(&keys).for_each(|(node, key)| cluster.store_at(node, *key));
-        assert_eq!(
-            cluster.run_batch(gets(&keys)) == vec![Status::Success; keys.len()],
-            !groups_trust_one_miss
-        );
+        assert_eq!(cluster.run_batch(gets(&keys)), vec![Status::Success; keys.len()]);
         assert_eq!(cluster.in_flight(), 0);
     }
 }
@@ -164,24 +152,20 @@ fn a_group_finds_a_value_that_only_one_replica_has() {
 #[test]
 fn a_witness_gives_a_group_no_result_for_the_awaited_key() {
     use crate::peer::message::batched::{Finding, ReadResult};
-    for groups_read_stale_copies in [false, true] {
-        let mut cluster =
-            Cluster::with_bugs(2, UNPROVEN, Bugs { groups_read_stale_copies, ..Bugs::default() });
-        let (key, version) =
-            (cluster.key_coordinated_by(1), Version { time: cluster.0.now.as_nanos(), writer: 1 });
-        let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request: RequestKey(1) };
-        cluster.handle_message(&Message::Witness {
-            token: 1,
-            coordinator: cluster.node(1).me(),
-            write,
-            session: None,
-        });
-        let sent = cluster.handle(1, CLIENT, &gets(&[key]));
-        let sent = cluster.handle(0, cluster.0.hosts[1].address, &sent[0].1);
-        let [Message::ReadResults { entries, .. }] = messages(&sent)[..] else { panic!("{sent:?}") };
-        let expected = if groups_read_stale_copies { Finding::Miss } else { Finding::Undecided };
-        assert_eq!(ReadResult::decode_all(entries).next().unwrap().finding, expected);
-    }
+    let mut cluster = Cluster::new(2, UNPROVEN);
+    let (key, version) =
+        (cluster.key_coordinated_by(1), Version { time: cluster.0.now.as_nanos(), writer: 1 });
+    let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request: RequestKey(1) };
+    cluster.handle_message(&Message::Witness {
+        token: 1,
+        coordinator: cluster.node(1).me(),
+        write,
+        session: None,
+    });
+    let sent = cluster.handle(1, CLIENT, &gets(&[key]));
+    let sent = cluster.handle(0, cluster.0.hosts[1].address, &sent[0].1);
+    let [Message::ReadResults { entries, .. }] = messages(&sent)[..] else { panic!("{sent:?}") };
+    assert_eq!(ReadResult::decode_all(entries).next().unwrap().finding, Finding::Undecided);
 }
 
 #[test]

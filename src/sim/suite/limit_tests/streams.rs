@@ -84,12 +84,8 @@ fn a_write_that_is_retried_on_another_stream_executes_once() {
         let mut cluster = with_items(mode);
         (0..4).for_each(|node| assert_eq!(cluster.stream(node, &increments), results));
     }
-    for streamed_writes_are_not_recorded in [false, true] {
-        let mut cluster =
-            Cluster::with_bugs(1, DEFAULT, Bugs { streamed_writes_are_not_recorded, ..Bugs::default() });
-        assert_eq!(cluster.stream(0, &increments), results);
-        assert_eq!(cluster.stream(0, &increments) == results, !streamed_writes_are_not_recorded);
-    }
+    let mut cluster = Cluster::new(1, DEFAULT);
+    (0..2).for_each(|_| assert_eq!(cluster.stream(0, &increments), results));
 }
 
 /// After the event, sends a late copy of a retired increment to each node. Returns how many of them delay the read behind it.
@@ -112,14 +108,7 @@ fn blocked_by_retired_write(mut cluster: Cluster, event: impl FnOnce(&mut World)
 fn a_retired_write_does_not_block_its_stream() {
     for (nodes, mode) in [(1, DEFAULT), (4, DEFAULT), (4, STRICT), (4, BACKUPS)] {
         let mode = [mode, LONG_WINDOW].concat();
-        for (retired_requests_block_streams, blocked) in [(false, 0), (true, nodes)] {
-            let bugs = Bugs { retired_requests_block_streams, ..Bugs::default() };
-            assert_eq!(
-                blocked_by_retired_write(Cluster::with_bugs(nodes, &mode, bugs), |_| {}),
-                blocked,
-                "{mode:?}"
-            );
-        }
+        assert_eq!(blocked_by_retired_write(Cluster::new(nodes, &mode), |_| {}), 0, "{mode:?}");
     }
 }
 

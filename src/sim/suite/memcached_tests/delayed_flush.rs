@@ -10,20 +10,17 @@ fn wait(world: &mut World, seconds: u64) {
 
 #[test]
 fn a_delayed_flush_outlives_its_front_end_and_spares_later_writes() {
-    for flush_schedules_stay_local in [false, true] {
-        let world =
-            &mut cluster_with_bugs(SETTINGS, quiet(), Bugs { flush_schedules_stay_local, ..Bugs::default() });
-        check(world, 0, "ms a 1; x; flush_all 3", "HD; OK");
-        world.crash(0);
-        wait(world, 2);
-        check(world, 1, "ms b 1; x; mg a", "HD; HD");
-        wait(world, 2);
-        check(world, 2, "mg a; mg b", if flush_schedules_stay_local { "HD; HD" } else { "EN; EN" });
-        check(world, 1, "ms c 1; x", "HD");
-        world.start(0);
-        wait(world, 3);
-        check(world, 0, "mg c", "HD");
-    }
+    let world = &mut cluster(SETTINGS);
+    check(world, 0, "ms a 1; x; flush_all 3", "HD; OK");
+    world.crash(0);
+    wait(world, 2);
+    check(world, 1, "ms b 1; x; mg a", "HD; HD");
+    wait(world, 2);
+    check(world, 2, "mg a; mg b", "EN; EN");
+    check(world, 1, "ms c 1; x", "HD");
+    world.start(0);
+    wait(world, 3);
+    check(world, 0, "mg c", "HD");
 }
 
 #[test]

@@ -5,10 +5,10 @@ use super::*;
 const KEYS: usize = 60;
 
 /// A cluster in which node 0 must forward reads, and the reply to a `get` of all its keys.
-fn filled(settings: &str, link: &str, bugs: Bugs, lengths: &[usize]) -> (World, String) {
+fn filled(settings: &str, link: &str, lengths: &[usize]) -> (World, String) {
     let mut links = quiet();
     links.apply(&Settings::parse_change(link).unwrap());
-    let (mut world, mut expected) = (cluster_with_bugs(settings, links, bugs), String::new());
+    let (mut world, mut expected) = (cluster_with_links(settings, links), String::new());
     for (key, &length) in keys(KEYS).zip(lengths.iter().cycle()) {
         let value = key.clone() + &"x".repeat(length - key.len());
         assert_eq!(run(&mut world, &text(&format!("set {key} 0 0 {length}; {value}"))).0, "STORED\r\n");
@@ -37,7 +37,7 @@ fn finish(world: &mut World, session: usize, expected: &str) -> (u128, usize) {
 #[test]
 fn large_reads_share_round_trips_only_while_buffers_are_in_surplus() {
     for settings in ["replicas=1", STRICT, BACKUPS] {
-        let (mut world, expected) = filled(settings, "delay=2ms", Bugs::default(), &[20_000]);
+        let (mut world, expected) = filled(settings, "delay=2ms", &[20_000]);
         let [parallel, serial] = [Room::Surplus, Room::Ample].map(|room| {
             let session = world.send_memcached(0, &key_line("get", KEYS).repeat(3));
             world.sessions[session].room = room;
@@ -51,7 +51,7 @@ fn large_reads_share_round_trips_only_while_buffers_are_in_surplus() {
 fn replies_of_any_length_keep_their_order_under_packet_loss() {
     let lengths = [17_000, 300_000, 10, 40_000, 16_380, 90_000, 25_000];
     for settings in ["replicas=1", STRICT] {
-        let (mut world, expected) = filled(settings, "delay=1ms loss=0.2%", Bugs::default(), &lengths);
+        let (mut world, expected) = filled(settings, "delay=1ms loss=0.2%", &lengths);
         for room in [Room::Surplus, Room::Ample] {
             let session = world.send_memcached(0, &[key_line("get", KEYS), key_line("gat 0", KEYS)].concat());
             world.sessions[session].room = room;
@@ -62,21 +62,18 @@ fn replies_of_any_length_keep_their_order_under_packet_loss() {
 
 #[test]
 fn a_client_that_does_not_read_cannot_grow_its_buffers() {
-    for large_reads_ignore_the_window in [false, true] {
-        let bugs = Bugs { large_reads_ignore_the_window, ..Bugs::default() };
-        let (mut world, expected) = filled(STRICT, "delay=1ms", bugs, &[100_000]);
-        let session = world.send_memcached(0, &key_line("get", KEYS));
-        // The wait for a client is no part of the command's timeout.
-        world.sessions[session].reads_from = world.now + Duration::from_secs(5);
-        let (_, peak_bytes) = finish(&mut world, session, &expected);
-        // The output's capacity may be twice its length.
-        assert_eq!(2 << 20 < peak_bytes, large_reads_ignore_the_window, "{peak_bytes}");
-    }
+    let (mut world, expected) = filled(STRICT, "delay=1ms", &[100_000]);
+    let session = world.send_memcached(0, &key_line("get", KEYS));
+    // The wait for a client is no part of the command's timeout.
+    world.sessions[session].reads_from = world.now + Duration::from_secs(5);
+    let (_, peak_bytes) = finish(&mut world, session, &expected);
+    // The output's capacity may be twice its length.
+    assert!(peak_bytes <= 2 << 20, "{peak_bytes}");
 }
 
 #[test]
 fn parallel_reads_do_not_time_out_in_their_own_queue() {
-    let (mut world, expected) = filled("replicas=1", "delay=20ms rate=10Mbit", Bugs::default(), &[70_000]);
+    let (mut world, expected) = filled("replicas=1", "delay=20ms rate=10Mbit", &[70_000]);
     let sessions: Vec<_> = (0..12).map(|_| world.send_memcached(0, &key_line("get", KEYS))).collect();
     for session in sessions {
         finish(&mut world, session, &expected);

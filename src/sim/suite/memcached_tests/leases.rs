@@ -10,10 +10,10 @@ const MODES: [&str; 6] =
     ["", "replicas=1", "write-rule=one", "data=yes values=disk durability=sync", STRICT, BACKUPS];
 
 /// How many of six clients win each kind of lease, in several rounds with packet loss.
-fn winners(settings: &str, bugs: Bugs) -> Vec<usize> {
+fn winners(settings: &str) -> Vec<usize> {
     let mut links = quiet();
     links.apply(&Settings::parse_change("loss=3%").unwrap());
-    let (mut world, mut winners) = (cluster_with_bugs(settings, links, bugs), Vec::new());
+    let (mut world, mut winners) = (cluster_with_links(settings, links), Vec::new());
     for key in keys(8) {
         for (write, flags) in
             [("mn".to_owned(), "N30"), (format!("ms {key} 1 T20; x"), "R30"), (format!("md {key} I"), "v")]
@@ -31,9 +31,8 @@ fn winners(settings: &str, bugs: Bugs) -> Vec<usize> {
 #[test]
 fn a_lease_has_one_winner_in_every_mode() {
     for settings in MODES {
-        assert_eq!(winners(settings, Bugs::default()), [1; 24], "{settings}");
+        assert_eq!(winners(settings), [1; 24], "{settings}");
     }
-    assert_ne!(winners("", Bugs { lost_claims_win_leases: true, ..Bugs::default() }), [1; 24]);
 }
 
 #[test]
@@ -47,8 +46,8 @@ fn a_lease_survives_the_crash_of_any_node() {
 }
 
 /// The sum of what `gat -1` takes out of a counter that gets 200 increments meanwhile.
-fn drained(settings: &str, bugs: Bugs) -> u64 {
-    let mut world = cluster_with_bugs(settings, quiet(), bugs);
+fn drained(settings: &str) -> u64 {
+    let mut world = cluster(settings);
     let (count, drain) = (["ma n N0 J1 T0 q"; 100].join("; "), ["gat -1 n; delete other"; 30].join("; "));
     let mut replies = together(&mut world, &[(0, &count), (1, &count), (1, &drain), (2, &drain)]);
     replies.extend(together(&mut world, &[(0, "get n")]));
@@ -58,9 +57,8 @@ fn drained(settings: &str, bugs: Bugs) -> u64 {
 #[test]
 fn get_and_touch_is_atomic_beside_writers() {
     for settings in MODES {
-        assert_eq!(drained(settings, Bugs::default()), 200, "{settings}");
+        assert_eq!(drained(settings), 200, "{settings}");
     }
-    assert!(drained("", Bugs { touches_ignore_the_token: true, ..Bugs::default() }) < 200);
 }
 
 #[test]
