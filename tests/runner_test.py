@@ -1,5 +1,7 @@
 """`make test`, with stand-ins for Cargo and for a test program."""
 
+import contextlib
+import io
 import json
 import os
 import subprocess
@@ -8,6 +10,7 @@ import unittest
 from pathlib import Path
 
 from runner import schedule
+from runner.__main__ import SLOWEST_LISTED, print_slowest
 from runner.checks import Check, Lane
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -84,6 +87,22 @@ class Schedule(unittest.TestCase):
     def test_a_check_above_the_timeout_is_stopped_and_fails(self):
         [outcome] = schedule.run([Check("hung", "sleep 600", lane=Lane.WAITING)], timeout=0)
         self.assertEqual((outcome.has_passed, outcome.output), (False, "timed out"))
+
+    def test_the_summary_ranks_idle_checks_by_cpu_time_and_is_bounded(self):
+        def outcome(name, lane, seconds, cpu_seconds):
+            return schedule.Outcome(Check(name, "", lane=lane), True, seconds, cpu_seconds, "")
+
+        outcomes = [outcome("quick", Lane.WAITING, 1, 0)] * SLOWEST_LISTED
+        outcomes += [outcome("starved", Lane.COMPUTING, 900, 20), outcome("waits", Lane.WAITING, 30, 0)]
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            print_slowest(outcomes)
+        names = [line.split()[-1] for line in printed.getvalue().splitlines()[2:]]
+        self.assertEqual(names, ["waits", "starved"] + ["quick"] * (SLOWEST_LISTED - 2))
+
+    def test_a_check_is_charged_the_cpu_time_of_its_children(self):
+        spin = "python3 -c 'import time\nwhile time.process_time() < 0.2: pass'; true"
+        [outcome] = schedule.run([Check("spins", spin)], timeout=600)
+        self.assertGreaterEqual(outcome.cpu_seconds, 0.19)
 
     def test_exclusive_checks_end_before_any_other_real_time_check_starts(self):
         commands = [("true", Lane.WAITING), ("sleep 0.2", Lane.EXCLUSIVE), ("true", Lane.EXCLUSIVE)]

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds DIRECTORY/violet with profile-guided optimisation: pgo.sh DIRECTORY TRIPLE TESTCLIENT PORT
+# Builds DIRECTORY/violet with profile-guided optimisation: pgo.sh DIRECTORY TRIPLE TESTCLIENT PORT [CARGO_FLAG...]
 #
 # It builds an instrumented node with CARGO and RUSTFLAGS, runs the training load on it, and builds again with that
 # profile. The profile is reused until the instrumented node or the load changes.
@@ -8,6 +8,7 @@ set -eu
 
 mkdir -p "$1"
 directory=$(cd "$1" && pwd) triple=$2 testclient=$3 port=$4
+shift 4
 llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 instrumented=$directory/instrumented/$triple/release/violet
 profile=$directory/violet.profdata
@@ -28,10 +29,12 @@ install_profdata() {
   command -v rustup >/dev/null && rustup component add llvm-tools
 }
 
-# build NAME FLAGS
+# build NAME RUSTC_FLAGS [CARGO_FLAG...]
 build() {
+  name=$1 flags=$2
+  shift 2
   # shellcheck disable=SC2086 # CARGO may name a toolchain too.
-  RUSTFLAGS="${RUSTFLAGS:-} $2" ${CARGO:-cargo} build --release --locked --bin violet --target "$triple" --target-dir "$directory/$1"
+  RUSTFLAGS="${RUSTFLAGS:-} $flags" ${CARGO:-cargo} build --release --locked --bin violet --target "$triple" --target-dir "$directory/$name" "$@"
 }
 
 command -v python3 >/dev/null || { echo "pgo: needs python3" >&2; exit 3; }
@@ -40,7 +43,7 @@ find_profdata || { install_profdata && find_profdata; } || {
   exit 3
 }
 
-build instrumented '-C profile-generate -C debuginfo=0'
+build instrumented '-C profile-generate -C debuginfo=0' "$@"
 if [ ! -f "$profile" ] || [ -n "$(find "$instrumented" testclient/training.py -newer "$profile")" ]; then
   rm -rf "$directory/raw" "$profile"
   PYTHONPATH=client/python python3 -B testclient/training.py --violet "$instrumented" --testclient "$testclient" \
@@ -51,5 +54,5 @@ if [ ! -f "$profile" ] || [ -n "$(find "$instrumented" testclient/training.py -n
   mv "$profile.new" "$profile"
 fi
 # The linker then keeps the hot functions together.
-build optimised "-C profile-use=$profile -C link-arg=-Wl,-z,keep-text-section-prefix"
+build optimised "-C profile-use=$profile -C link-arg=-Wl,-z,keep-text-section-prefix" "$@"
 install "$directory/optimised/$triple/release/violet" "$directory/violet"

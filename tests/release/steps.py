@@ -102,8 +102,8 @@ STEPS = [
     Step("soak", brief="SOAK_OPTIONS=--minutes=15"),
     Step("instructions", needs="valgrind", is_real_time=False),
     Step("sim-check", is_real_time=False, brief=None),
-    Step("sim-scripts", is_real_time=False, brief="SIM_BUDGET=180"),
-    Step("sim-long", is_real_time=False, brief="SIM_BUDGET=45"),
+    Step("sim-scripts", is_real_time=False, brief="SIM_BUDGET=180", builds="test-build"),
+    Step("sim-long", is_real_time=False, brief="SIM_BUDGET=45", builds="test-build"),
     # The other slow examples are builds. They recompile the release binaries with other features, so this step is last.
     Step(
         "docs-check",

@@ -19,6 +19,8 @@ TIMEOUT_SECONDS = 1800
 #: A check that passes is listed if it takes longer, or if the selection is no larger than this.
 SLOW_SECONDS = 10
 LISTED_MAX = 40
+#: The summary lists this many of the slowest checks.
+SLOWEST_LISTED = 10
 #: Variables that change what tests do, so that a repetition needs them too.
 TEST_VARIABLES = ["VIOLET_SCENARIO", "VIOLET_SEED", "VIOLET_SEEDS", "VIOLET_SNAPSHOTS"]
 
@@ -82,18 +84,32 @@ def repetition(arguments: argparse.Namespace, only: list[str]) -> str:
     return " ".join(words + [f"ONLY={shlex.quote(' '.join(only))}"] * bool(only))
 
 
+def print_slowest(outcomes: list[schedule.Outcome]) -> None:
+    """Checks at idle priority wait for the others, so their CPU time ranks them, and the others' elapsed time."""
+
+    def cost(outcome: schedule.Outcome) -> float:
+        return outcome.cpu_seconds if outcome.check.lane is Lane.COMPUTING else outcome.seconds
+
+    if len(outcomes) > SLOWEST_LISTED:
+        print("The slowest checks:\n  elapsed    CPU")
+        for outcome in sorted(outcomes, key=cost, reverse=True)[:SLOWEST_LISTED]:
+            print(f"  {outcome.seconds:5.0f} s {outcome.cpu_seconds:4.0f} s  {outcome.check.name}")
+
+
 def main(arguments: argparse.Namespace) -> int:
     checks.prepare_environment(arguments.dir)
     selected, is_built = select(arguments)
-    to_run, failed = runnable(selected, arguments.dir), []
+    to_run, ended = runnable(selected, arguments.dir), []
     with contextlib.closing(schedule.run(to_run, math.inf if arguments.long else TIMEOUT_SECONDS)) as outcomes:
         for number, outcome in enumerate(outcomes, 1):
+            ended.append(outcome)
             line = f"[{number}/{len(to_run)}] {outcome.check.name}, {outcome.seconds:.0f} s"
             if not outcome.has_passed:
-                failed.append(outcome.check.name)
                 print(f"FAILED {line}\n{outcome.output}")
             elif outcome.seconds > SLOW_SECONDS or len(to_run) <= LISTED_MAX:
                 print(f"passed {line}")
+    print_slowest(ended)
+    failed = [outcome.check.name for outcome in ended if not outcome.has_passed]
     passed, skipped = len(to_run) - len(failed), len(selected) - len(to_run)
     if not is_built:
         print("FAILED: the Rust tests do not build")

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import resource
 import signal
 import subprocess
 import tempfile
@@ -23,12 +24,20 @@ class Outcome:
     check: Check
     has_passed: bool
     seconds: float
+    #: Of the check's process and the children that it waited for.
+    cpu_seconds: float
     output: str
+
+
+def cpu_seconds_of_children() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 class Running:
     def __init__(self, check: Check, is_idle: bool) -> None:
         self.check, self.is_idle, self.started_at = check, is_idle, time.monotonic()
+        self.cpu_seconds = 0.0
         self.output = tempfile.TemporaryFile()  # noqa: SIM115
         self.process = subprocess.Popen(
             check.command,
@@ -52,6 +61,13 @@ class Running:
     def seconds(self) -> float:
         return time.monotonic() - self.started_at
 
+    def has_ended(self) -> bool:
+        # The kernel adds a child's CPU time to the total when `poll` reaps it.
+        before = cpu_seconds_of_children()
+        has_ended = self.process.poll() is not None
+        self.cpu_seconds += cpu_seconds_of_children() - before
+        return has_ended
+
     def end(self) -> Outcome:
         """Stops the check if it still runs, and whatever it has left in its process group."""
         status = self.process.poll()
@@ -63,7 +79,7 @@ class Running:
             self.output.seek(0)
             text = self.output.read().decode(errors="replace")
         ending = "timed out" if status is None else f"exit status {status}"
-        return Outcome(self.check, status == 0, self.seconds(), text + ending)
+        return Outcome(self.check, status == 0, self.seconds(), self.cpu_seconds, text + ending)
 
 
 def run(checks: list[Check], timeout: float) -> Generator[Outcome, None, None]:
@@ -86,7 +102,7 @@ def run(checks: list[Check], timeout: float) -> Generator[Outcome, None, None]:
             fill(Lane.WAITING, 0 if count(Lane.EXCLUSIVE) else WAITING_MAX)
             fill(Lane.COMPUTING, len(os.sched_getaffinity(0)))
             time.sleep(0.01)
-            for one in [one for one in running if one.process.poll() is not None or timeout < one.seconds()]:
+            for one in [one for one in running if one.has_ended() or timeout < one.seconds()]:
                 running.remove(one)
                 yield one.end()
     finally:
