@@ -6,10 +6,10 @@
 //! | Component | Module | Pure state machines |
 //! |---|---|---|
 //! | `Published`, `Wakeups`, `Outbound` | `published`, `wakeups`, `bundles` | [`chains`] |
-//! | `SpaceMonitor`, `Dedup` | `space`, `retries` | [`completions`], `sessions`, `pacing` |
+//! | `SpaceMonitor`, `Dedup` | `space_monitor`, `retries` | `space`, [`completions`], `sessions`, `pacing` |
 //! | `LocalCopy` | `local_copy` | [`link`] |
 //! | `Consensus` | `register` | [`paxos`], [`detector`], `leader`, [`compare`] |
-//! | `LogMaster`, `BackupNode`, `LogController` | [`ramcloud`] | [`logs`], [`crate::backup`] |
+//! | `LogMaster`, `BackupNode`, `LogController` | `log_master`, `backup_node`, `log_controller` | [`ramcloud`], [`logs`], [`crate::backup`] |
 //! | `Replication` | `replication` | [`link`] |
 //! | `ChainHead`, `Newcomer` | `head`, `newcomer` | [`target`] |
 //!
@@ -17,6 +17,7 @@
 //!
 //! Invariant: safety depends on no clock and no failure detector. A node that cannot serve safely stays silent or refuses.
 
+mod backup_node;
 mod bundles;
 pub mod chains;
 pub mod compare;
@@ -28,6 +29,8 @@ mod held;
 mod leader;
 pub mod link;
 mod local_copy;
+mod log_controller;
+mod log_master;
 pub mod logs;
 pub mod message;
 mod newcomer;
@@ -35,12 +38,14 @@ mod pacing;
 pub mod paxos;
 mod published;
 pub mod ramcloud;
+mod read_group;
 mod register;
 mod replication;
 mod retries;
 mod sessions;
 mod slots;
 mod space;
+mod space_monitor;
 pub mod status;
 pub mod target;
 #[cfg(test)]
@@ -62,21 +67,25 @@ use crate::requests::shared::cold::Sender;
 use crate::requests::shared::deadline::Deadline;
 use crate::storage::Budget;
 use crate::time::Instant;
+use backup_node::BackupNode;
 use bundles::{Outbound, Output, STAGE_KEYS};
 use handles::Handles;
 use head::ChainHead;
 use local_copy::{LocalCopy, Stage};
+use log_controller::LogController;
+use log_master::LogMaster;
 use message::{Body, Bundled, Control, Write};
 use newcomer::Newcomer;
 use pacing::Pacing;
 use published::Published;
-use ramcloud::{BackupNode, LogController, LogMaster, RamCloud};
+use ramcloud::RamCloud;
 use register::Consensus;
 use replication::Replication;
 use retries::Dedup;
 use sessions::Sessions;
 use slots::Slots;
-use space::{Space, SpaceMonitor};
+use space::Space;
+use space_monitor::SpaceMonitor;
 use std::sync::Arc;
 use violet_client::Key;
 use wakeups::Wakeups;

@@ -39,7 +39,8 @@ impl Hold {
     /// # Errors
     /// It is a release build.
     pub fn check_build() -> Result<(), String> {
-        const ADVICE: &str = "holding a thread needs a test build; 'make sim-build' makes target/debug/violet";
+        const ADVICE: &str =
+            "holding a thread needs a test build; 'make sim-build' makes target/debug/violet";
         if crate::inject::IS_ENABLED { Ok(()) } else { Err(ADVICE.into()) }
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: a log begins with an empty engine, or with the data that it alone has logged.
 
 use super::copies::Copies;
-use super::{BackupNode, Control, LogController, RamCloud};
+use super::{Control, LogController};
 use crate::backup::LogId;
 use crate::backup::cleaner::{Cleaner, Pass};
 use crate::backup::replicator::{Replicator, Settings};
@@ -15,6 +15,7 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::requests::strict::chains::Chains;
 use crate::requests::strict::completions::Completions;
+use crate::requests::strict::ramcloud::RamCloud;
 use crate::storage::Cursor;
 use crate::time::{Duration, Instant};
 
@@ -45,16 +46,10 @@ pub(super) struct Upkeep {
     clean_until: u64,
 }
 
-impl BackupNode {
-    pub(super) fn segment_bytes(&self, cloud: &RamCloud) -> usize {
-        cloud.buffers.segment_bytes.min(self.shared.replica.limits().segment_bytes_max)
-    }
-}
-
 impl LogController {
     /// The log into which this node copies partitions. An offer is void once that has ended.
-    pub(in super::super) fn copying_log(&self, cloud: &RamCloud) -> Option<LogId> {
-        cloud.control.lock().upkeep.as_ref().map(|upkeep| upkeep.log)
+    pub(in super::super) fn copying_log(&self) -> Option<LogId> {
+        self.control.lock().upkeep.as_ref().map(|upkeep| upkeep.log)
     }
 
     /// Ends all work on a log that has ended, and begins to drop its data.
@@ -92,7 +87,7 @@ impl LogController {
 
     /// Whether the data of an ended log is still being freed, so that nothing may be copied here.
     pub(in super::super) fn is_resetting(&self) -> bool {
-        self.ramcloud.as_deref().is_some_and(|cloud| cloud.control.lock().is_resetting)
+        self.ramcloud.is_some() && self.control.lock().is_resetting
     }
 
     /// Begins the log that the register lists for this process, if any.

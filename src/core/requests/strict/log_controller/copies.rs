@@ -4,7 +4,7 @@
 //! Invariant: one request is in flight at a time, and work begins only while the head is writable. Before that, a segment
 //! that was opened and given up may be the only proof of where the log ends.
 
-use super::{Answer, Asks, Purpose, RamCloud};
+use super::asks::{Answer, Asks, Purpose};
 use crate::backup::message::{COPIES_PER_PAGE, Request, Response};
 use crate::backup::replicator::Replicator;
 use crate::backup::scatter::Candidate;
@@ -12,6 +12,7 @@ use crate::backup::segment::{Kind, chunk_head, mark_as_copied};
 use crate::backup::{Backup, Id, Name, SegmentNumber};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
+use crate::requests::strict::ramcloud::RamCloud;
 use crate::time::{Duration, Instant};
 
 /// How often all members are audited. `PLAN_EVERY` is how often an idle master looks for work.

@@ -11,7 +11,8 @@
 mod apply;
 mod superseded;
 
-use super::{Answer, Asks, LogController, Purpose, RamCloud, name_of};
+use super::LogController;
+use super::asks::{Answer, Asks, Purpose};
 use crate::backup::message::{Request, Response};
 use crate::backup::proof::{Part, Plan};
 use crate::backup::segment::CHUNK_BYTES_MAX;
@@ -23,6 +24,7 @@ use crate::metrics::Metric;
 use crate::replica::parallel::Job;
 use crate::requests::strict::chains::{Chains, Epoch};
 use crate::requests::strict::logs::DeadLog;
+use crate::requests::strict::ramcloud::{RamCloud, name_of};
 use crate::requests::strict::register::Consensus;
 use crate::sorted::VecMap;
 use crate::sync::Mutex;
@@ -290,7 +292,7 @@ impl LogController {
     /// Whether [`Self::apply_fetched`] has work.
     pub(in super::super) fn has_pages_to_replay(&self) -> bool {
         self.ramcloud.as_deref().is_some_and(|cloud| {
-            let control = cloud.control.lock();
+            let control = self.control.lock();
             let replay = control.recovery.replay.as_ref();
             replay.is_some_and(|it| it.fetches.front().is_some_and(|fetch| fetch.has_next_page(&it.order)))
         })

@@ -7,9 +7,10 @@
 //! assignee dies, its share is assigned again, and its own log is recovered like any other. A cold start is one
 //! recovery of all logs.
 
+use super::asks::Answer;
 use super::replay::{Progress, Replay};
 use super::survey::Survey;
-use super::{Answer, Control, LogController, RamCloud, name_of};
+use super::{Control, LogController};
 use crate::backup::assignment::{Orphan, assign};
 use crate::backup::proof::Gap;
 use crate::backup::{LogId, Name};
@@ -18,6 +19,7 @@ use crate::events::Level;
 use crate::metrics::Metric;
 use crate::requests::strict::chains::{Chains, Epoch, Id, Proposal};
 use crate::requests::strict::logs::{DeadLog, Logs};
+use crate::requests::strict::ramcloud::{RamCloud, name_of};
 use crate::requests::strict::target::Targets;
 use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};

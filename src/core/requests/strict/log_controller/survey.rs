@@ -4,7 +4,7 @@
 //!
 //! Invariant: a plan is safe whichever members have answered. Waiting for all of them only exposes damage.
 
-use super::{Answer, Asks, Purpose};
+use super::asks::{Answer, Asks, Purpose};
 use crate::backup::message::{Inventory, Request, Response};
 use crate::backup::proof::{Plan, prove_among};
 use crate::backup::{Id, LogId, SegmentNumber, Size};

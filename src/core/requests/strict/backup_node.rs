@@ -3,23 +3,28 @@
 //!
 //! Invariant: bytes from the disk leave only after their checksums are verified.
 
-use super::{BackupNode, RamCloud, backup_of, name_of};
+use super::bundles::Outbound;
+use super::chains::{Chains, Id};
+use super::handles::Handles;
+use super::message::Body;
+use super::published::Published;
+use super::ramcloud::{RamCloud, name_of};
+use super::retries::partition_of_request;
+use super::space::Space;
 use crate::backup::message::{Append, Request, Response};
 use crate::backup::segment::{CHUNK_BYTES_MAX, chunks};
 use crate::backup::split::Split;
-use crate::backup::store::{Cause, Owner, Task, read_valid_until};
-use crate::backup::{Name, ReadCopy};
+use crate::backup::store::{Cause, Task, read_valid_until};
+use crate::backup::{LogId, Name, ReadCopy};
 use crate::cluster::{ClusterView, Turn};
 use crate::events::Level;
-use crate::inject::Bugs;
 use crate::log::{Entry, Outcome};
 use crate::metrics::Metric;
 use crate::peer::bulk::FRAME_BYTES_MAX;
-use crate::requests::strict::chains::{Chains, Id, Process};
-use crate::requests::strict::message::Body;
-use crate::requests::strict::retries::partition_of_request;
+use crate::requests::shared::Shared;
 use crate::time::{Duration, Instant};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The payload of a bulk frame.
 const PAGE_BYTES: usize = FRAME_BYTES_MAX - 1_024;
@@ -29,55 +34,45 @@ const _: () = assert!(4 * CHUNK_BYTES_MAX < PAGE_BYTES);
 const CACHED_SEGMENTS_MAX: usize = 8;
 /// Masters are reminded of quarantined copies this often.
 const TELL_DAMAGE_EVERY: Duration = Duration::from_millis(500);
+/// Overwrites may have taken a node's data beyond its capacity by less than this fraction (1/n).
+const OWN_RESERVE_SHARE: usize = 32;
 
-impl RamCloud {
-    /// Tells the store which process runs it.
-    pub(in super::super) fn own_store(&self, me: Id, process: Process, bugs: Bugs) {
-        self.store.lock().owner =
-            Owner { backup: backup_of(me, process), intact_since: process.intact_since, bugs };
-    }
-
-    /// Reads a range of a copy from its file and its buffers. A read error counts as damage.
-    fn read(&self, name: Name, range: Range<u32>, read: ReadCopy<'_>, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
-        let unwritten = self.store.lock().unwritten(name, range.clone())?;
-        let written = range.len() - unwritten.len();
-        bytes.resize(range.len(), 0);
-        if 0 < written
-            && let Err(error) = read(name, range.start as usize, &mut bytes[..written])
-        {
-            if error.kind() != std::io::ErrorKind::ResourceBusy {
-                let valid = read_valid_until(name, range.start..range.start + written as u32, read);
-                self.store.lock().quarantine(name, valid, Cause::Checksum);
-            }
-            return None;
-        }
-        bytes[written..].copy_from_slice(&unwritten);
-        Some(bytes)
-    }
-
-    /// Appends the chunks at the start of a range.
-    fn read_chunks(
-        &self,
-        name: Name,
-        range: Range<u32>,
-        read: ReadCopy<'_>,
-        out: &mut Vec<u8>,
-    ) -> Option<()> {
-        let start = range.start as usize;
-        let bytes =
-            self.read(name, range.start..range.end.min((start + PAGE_BYTES) as u32), read, Vec::new())?;
-        let Some(last) = chunks(name, start, &bytes).last() else {
-            self.store.lock().quarantine(name, range.start, Cause::Checksum);
-            return None;
-        };
-        Response::Chunks.encode(out);
-        out.extend_from_slice(&bytes[..last.end - start]);
-        Some(())
-    }
+/// Stores and serves the segments of other masters.
+#[derive(Debug)]
+pub struct BackupNode {
+    shared: Arc<Shared>,
+    me: Id,
+    space: Arc<Space>,
+    ramcloud: Option<Arc<RamCloud>>,
+    published: Arc<Published>,
+    outbound: Arc<Outbound>,
 }
 
 impl BackupNode {
-    pub(in super::super) fn on_append(&self, turn: &mut Turn<'_>, from: Id, append: &Append, chunk: &[u8]) {
+    pub(super) fn new(base: &Handles, published: &Arc<Published>, outbound: &Arc<Outbound>) -> Self {
+        Self {
+            shared: Arc::clone(&base.shared),
+            me: base.me,
+            space: Arc::clone(&base.space),
+            ramcloud: base.ramcloud.clone(),
+            published: Arc::clone(published),
+            outbound: Arc::clone(outbound),
+        }
+    }
+
+    /// The memory that this node has for the partitions of a dead log. Its own may also take the reserve.
+    pub(super) fn free_bytes(&self, cloud: &RamCloud, log: LogId) -> u64 {
+        let replica = &self.shared.replica;
+        let reserve = if log.master == self.me { replica.capacity_bytes() / OWN_RESERVE_SHARE } else { 0 };
+        let free = (replica.capacity_bytes() + reserve).saturating_sub(replica.usage().live_bytes);
+        if cloud.report.lock().is_full { 0 } else { free as u64 }
+    }
+
+    pub(super) fn segment_bytes(&self, cloud: &RamCloud) -> usize {
+        cloud.buffers.segment_bytes.min(self.shared.replica.limits().segment_bytes_max)
+    }
+
+    pub(super) fn on_append(&self, turn: &mut Turn<'_>, from: Id, append: &Append, chunk: &[u8]) {
         let Some(cloud) = self.ramcloud.as_deref().filter(|_| from == append.name.log.master) else { return };
         let mut store = cloud.store.lock();
         // A recovered log was deleted together with its fence. Under the lock, this value is no older than that deletion's.
@@ -202,5 +197,45 @@ fn partition_of(view: &ClusterView, entry: &Entry<'_>) -> Option<u16> {
         | Entry::Unreplicated { .. }
         | Entry::Receipts { .. }
         | Entry::LateValue { .. } => None,
+    }
+}
+
+impl RamCloud {
+    /// Reads a range of a copy from its file and its buffers. A read error counts as damage.
+    fn read(&self, name: Name, range: Range<u32>, read: ReadCopy<'_>, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+        let unwritten = self.store.lock().unwritten(name, range.clone())?;
+        let written = range.len() - unwritten.len();
+        bytes.resize(range.len(), 0);
+        if 0 < written
+            && let Err(error) = read(name, range.start as usize, &mut bytes[..written])
+        {
+            if error.kind() != std::io::ErrorKind::ResourceBusy {
+                let valid = read_valid_until(name, range.start..range.start + written as u32, read);
+                self.store.lock().quarantine(name, valid, Cause::Checksum);
+            }
+            return None;
+        }
+        bytes[written..].copy_from_slice(&unwritten);
+        Some(bytes)
+    }
+
+    /// Appends the chunks at the start of a range.
+    fn read_chunks(
+        &self,
+        name: Name,
+        range: Range<u32>,
+        read: ReadCopy<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
+        let start = range.start as usize;
+        let bytes =
+            self.read(name, range.start..range.end.min((start + PAGE_BYTES) as u32), read, Vec::new())?;
+        let Some(last) = chunks(name, start, &bytes).last() else {
+            self.store.lock().quarantine(name, range.start, Cause::Checksum);
+            return None;
+        };
+        Response::Chunks.encode(out);
+        out.extend_from_slice(&bytes[..last.end - start]);
+        Some(())
     }
 }

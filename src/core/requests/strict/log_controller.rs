@@ -1,0 +1,202 @@
+//! The controller's work with `backups`.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `upkeep`, `copies` | Cleaning, audits and re-replication |
+//! | `admission` | Disk space |
+//! | `survey`, `recovery`, `replay` | Fencing, proving, dividing and replaying dead logs |
+//! | `report` | What operators see |
+
+mod admission;
+mod asks;
+mod copies;
+mod recovery;
+mod replay;
+mod report;
+mod survey;
+mod upkeep;
+
+use super::backup_node::BackupNode;
+use super::bundles::Outbound;
+use super::chains::{Chains, Id};
+use super::handles::Handles;
+use super::local_copy::LocalCopy;
+use super::log_master::LogMaster;
+use super::pacing::Pacing;
+use super::published::Published;
+use super::ramcloud::RamCloud;
+use super::register::Consensus;
+use super::retries::Dedup;
+use super::slots::Slots;
+use super::space::Space;
+use super::wakeups::Wakeups;
+use crate::backup::message::Response;
+use crate::cluster::Turn;
+use crate::requests::shared::Shared;
+use crate::sync::Mutex;
+use crate::time::{Duration, Instant};
+use asks::{Answer, Ask, Asks, Purpose, TICKET_BIT};
+use std::sync::Arc;
+
+/// The controller's state.
+#[derive(Debug, Default)]
+struct Control {
+    /// Whether the data of an ended log is still being freed.
+    is_resetting: bool,
+    asks: Asks,
+    /// Set while this node has a log.
+    upkeep: Option<upkeep::Upkeep>,
+    recovery: recovery::Recovery,
+    /// The register's epoch and the time of the last review.
+    reviewed: (u64, Instant),
+    room: admission::Reported,
+    /// When masters were last told of quarantined copies, while there are any.
+    damage_told_at: Option<Instant>,
+}
+
+/// Cleans and repairs this node's log, and recovers dead ones. Only the controller calls it.
+#[derive(Debug)]
+pub struct LogController {
+    shared: Arc<Shared>,
+    me: Id,
+    slots: Arc<Slots>,
+    space: Arc<Space>,
+    pacing: Arc<Pacing>,
+    ramcloud: Option<Arc<RamCloud>>,
+    published: Arc<Published>,
+    wakeups: Arc<Wakeups>,
+    outbound: Arc<Outbound>,
+    dedup: Arc<Dedup>,
+    local_copy: Arc<LocalCopy>,
+    consensus: Arc<Consensus>,
+    master: Arc<LogMaster>,
+    backup: Arc<BackupNode>,
+    control: Mutex<Control>,
+}
+
+impl LogController {
+    #[expect(clippy::too_many_arguments, reason = "one for each component that it uses")]
+    pub(super) fn new(
+        base: &Handles,
+        published: &Arc<Published>,
+        wakeups: &Arc<Wakeups>,
+        outbound: &Arc<Outbound>,
+        dedup: &Arc<Dedup>,
+        local_copy: &Arc<LocalCopy>,
+        consensus: &Arc<Consensus>,
+        master: &Arc<LogMaster>,
+        backup: &Arc<BackupNode>,
+    ) -> Self {
+        Self {
+            shared: Arc::clone(&base.shared),
+            me: base.me,
+            slots: Arc::clone(&base.slots),
+            space: Arc::clone(&base.space),
+            pacing: Arc::clone(&base.pacing),
+            ramcloud: base.ramcloud.clone(),
+            published: Arc::clone(published),
+            wakeups: Arc::clone(wakeups),
+            outbound: Arc::clone(outbound),
+            dedup: Arc::clone(dedup),
+            local_copy: Arc::clone(local_copy),
+            consensus: Arc::clone(consensus),
+            master: Arc::clone(master),
+            backup: Arc::clone(backup),
+            control: Mutex::default(),
+        }
+    }
+
+    /// Runs the controller's work, and returns whether more is due within milliseconds.
+    pub(super) fn tick_backups(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        chains: &Chains,
+        abandon_copies: impl FnOnce(),
+    ) -> bool {
+        const REVIEW_EVERY: Duration = Duration::from_millis(50);
+        let control = &mut *self.control.lock();
+        if cloud.master.lock().take_reset() {
+            self.reset_data(turn, control, abandon_copies);
+        }
+        control.is_resetting = control.is_resetting && self.continue_reset(cloud);
+        if control.upkeep.is_none() && !control.is_resetting {
+            control.upkeep = self.begin_log(turn, cloud);
+        }
+        // A request to a member that has failed may take long to time out.
+        let has_failed = |id: Id, ask: &Ask| {
+            !chains.is_active(id) && (ask.was_active || !self.consensus.can_read_from(turn, chains, id))
+        };
+        let failed: Vec<_> = control
+            .asks
+            .open
+            .iter()
+            .filter(|(id, ask)| has_failed(**id, ask))
+            .map(|(_, ask)| ask.ticket)
+            .collect();
+        failed.into_iter().for_each(|ticket| self.take_answer(turn, cloud, control, ticket, None));
+        let is_due = control.reviewed.0 != chains.epoch || REVIEW_EVERY <= turn.now.since(control.reviewed.1);
+        if is_due {
+            control.reviewed = (chains.epoch, turn.now);
+            self.review_recovery(turn, cloud, control, chains);
+            self.exchange_rooms(turn, cloud, &mut control.room, chains);
+            self.backup.report_damage(turn, cloud, &mut control.damage_told_at);
+        }
+        control.recovery.replay.iter_mut().for_each(|replay| self.apply_fetched(turn, cloud, replay));
+        let is_busy = self.continue_backups(turn, cloud, control, chains);
+        if is_due {
+            self.publish_report(turn, cloud, control, chains);
+        }
+        // The register's changes do not wake the controller, so it polls when one is likely.
+        is_busy || control.is_resetting || self.space.is_anyone_overdue()
+    }
+
+    fn continue_backups(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        control: &mut Control,
+        chains: &Chains,
+    ) -> bool {
+        let is_recovering = self.continue_recovery(turn, cloud, control, chains);
+        let is_busy = self.continue_upkeep(turn, cloud, control, chains);
+        self.master.pump(turn, cloud);
+        is_recovering || is_busy
+    }
+
+    /// Handles the result of a bulk request, and returns whether it was one of this module.
+    pub(super) fn on_backup_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) -> bool {
+        let Some((cloud, chains)) =
+            self.ramcloud.as_deref().zip(self.published.chains()).filter(|_| ticket & TICKET_BIT != 0)
+        else {
+            return false;
+        };
+        let control = &mut *self.control.lock();
+        self.take_answer(turn, cloud, control, ticket, response.and_then(Response::decode));
+        self.continue_backups(turn, cloud, control, &chains);
+        true
+    }
+
+    fn take_answer(
+        &self,
+        turn: &mut Turn<'_>,
+        cloud: &RamCloud,
+        control: &mut Control,
+        ticket: u64,
+        answer: Answer<'_>,
+    ) {
+        let Some((from, Ask { purpose, .. })) =
+            control.asks.open.extract_if(|_, ask| ask.ticket == ticket).next()
+        else {
+            return;
+        };
+        match purpose {
+            Purpose::Upkeep => control
+                .upkeep
+                .iter_mut()
+                .for_each(|it| it.copies.on_answer(turn, cloud, ticket, answer.clone())),
+            Purpose::Survey(log) => control.recovery.on_inventory(turn.now, (log, from), answer),
+            Purpose::Replay => control.recovery.on_entries(turn.now, (ticket, from), answer),
+        }
+    }
+}
