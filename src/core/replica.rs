@@ -11,9 +11,9 @@ pub mod expiry;
 pub mod floors;
 pub mod hint;
 pub mod import;
+pub mod journal;
 pub mod listing;
 pub mod log_scan;
-mod logging;
 pub mod names;
 pub mod numbers;
 pub mod parallel;
@@ -35,36 +35,34 @@ mod write;
 
 use crate::ids::Version;
 use crate::inject::Bugs;
-use crate::limits::Limits;
-use crate::log::Log;
+use crate::log::Entry;
 use crate::storage::digest::{ALL_LEAVES, Digest};
 use crate::storage::retained::RetainedTombstones;
 use crate::storage::{Budget, Cursor, Engine, Meta, PartitionSize, Scan, Usage, Visitor};
-use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
-use claims::Claims;
-use commit_queue::CommitQueue;
 use completeness::Completeness;
 use eviction::Eviction;
 use expiry::Expiry;
 use hint::Hints;
+use journal::Journal;
 use numbers::Numbers;
+use receipts::Receipts;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use unreplicated::SkipMarks;
 use violet_client::Key;
 use witness::Witnesses;
 
 /// This node's share of the data.
 #[derive(Debug)]
 pub struct Replica {
-    engine: Box<dyn Engine>,
-    /// The log of the records, and that of all other state. They differ only with `backups`.
-    log: Option<Arc<Log>>,
-    local_log: Option<Arc<Log>>,
+    engine: Arc<dyn Engine>,
+    /// The logs.
+    pub journal: Arc<Journal>,
     /// Writes kept for unavailable replicas.
     pub hints: Hints,
-    /// The marks of unreplicated writes. Locked before the log.
-    marks: Mutex<unreplicated::Marks>,
+    /// Which acknowledged writes other replicas may lack.
+    pub skip_marks: SkipMarks,
     /// Witnessed writes that their coordinator has not replicated here yet.
     pub witnesses: Witnesses,
     /// What is known about gaps in this data.
@@ -72,7 +70,7 @@ pub struct Replica {
     /// Which partitions are known to have every value of their other replicas.
     pub proofs: proofs::Proofs,
     /// The proof of which other copies' values the local copies have received.
-    pub receipts: receipts::Receipts,
+    pub receipts: Receipts,
     /// The collected tombstones that an absent member may need, because no receipt covers its value.
     pub retained: Arc<RetainedTombstones>,
     /// The clock and progress of item expiry.
@@ -81,63 +79,54 @@ pub struct Replica {
     pub eviction: Eviction,
     /// The results of recent counter commands.
     pub numbers: Arc<Numbers>,
-    claims: Claims,
-    commit_queue: Option<CommitQueue>,
     drops: drops::Allowance,
     removals: removals::Removals,
     pruned: pruned::Pruned,
     unreadable: cold::Unreadable,
     /// See [`Replica::declines_copies`].
     is_standing_by: AtomicBool,
-    limits: std::sync::OnceLock<Limits>,
     copy_threads: std::sync::OnceLock<Arc<dyn parallel::CopyThreads>>,
     /// The time of the last wipeout. It keeps writes in flight from restoring wiped data.
     wipe_floor: AtomicU64,
     /// Tombstones from this time on are kept, regardless of the other replicas.
     tombstones_from: AtomicU64,
     gc: reclaim::Gc,
-    /// The injected bugs.
-    pub bugs: std::sync::OnceLock<Bugs>,
 }
 
 impl Replica {
     /// A replica over an engine.
     #[must_use]
-    pub fn new(engine: Box<dyn Engine>, hints: Hints, witnesses: Witnesses, log: Option<Arc<Log>>) -> Self {
+    pub fn new(engine: Arc<dyn Engine>, journal: Journal, hints: Hints, witnesses: Witnesses) -> Self {
+        let journal = Arc::new(journal);
         Self {
+            skip_marks: SkipMarks::new(Arc::clone(&journal)),
+            receipts: Receipts::new(Arc::clone(&engine), Arc::clone(&journal)),
             engine,
-            commit_queue: log.as_ref().and_then(CommitQueue::of),
-            claims: Claims::new(log.clone()),
+            journal,
             drops: drops::Allowance::default(),
             removals: removals::Removals::default(),
             pruned: pruned::Pruned::default(),
             is_standing_by: AtomicBool::new(false),
             unreadable: cold::Unreadable::default(),
-            local_log: log.clone(),
-            log,
             hints,
-            marks: Mutex::default(),
             witnesses,
             completeness: Completeness::default(),
             proofs: proofs::Proofs::default(),
-            receipts: receipts::Receipts::default(),
             retained: Arc::default(),
             expiry: Expiry::new(true),
             eviction: Eviction::default(),
             numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),
-            limits: std::sync::OnceLock::new(),
             copy_threads: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),
             tombstones_from: AtomicU64::new(0),
             gc: reclaim::Gc::default(),
-            bugs: std::sync::OnceLock::new(),
         }
     }
 
-    /// Sets the log for all state other than records.
+    /// Makes the replica keep receipts, as the default mode needs. `seed` is new at every start.
     #[must_use]
-    pub fn with_local_log(self, local_log: Option<Arc<Log>>) -> Self {
-        Self { local_log, ..self }
+    pub fn with_receipts(self, partitions: u16, seed: u64) -> Self {
+        Self { receipts: self.receipts.kept(partitions, seed), ..self }
     }
 
     /// Sets the state that record format 2 needs: expiry, eviction and counter results.
@@ -149,7 +138,7 @@ impl Replica {
     /// Reserves memory for the next write of a key; see [`Engine::reserve_memory`].
     #[must_use]
     pub fn reserve_memory(&self, partition: u16, key: &Key, value_bytes: usize, now: Instant) -> bool {
-        while (!self.eviction.is_on() || self.is_log_full())
+        while (!self.eviction.is_on() || self.journal.is_log_full())
             && !self.engine.reserve_memory(partition, key, value_bytes, now.as_nanos())
         {
             if !self.make_room(partition) {
@@ -163,7 +152,7 @@ impl Replica {
     #[must_use]
     #[inline]
     pub fn is_short(&self) -> bool {
-        self.is_short_of_memory() || self.is_log_full()
+        self.is_short_of_memory() || self.journal.is_log_full()
     }
 
     /// Whether memory is running out, and cannot be freed by eviction.
@@ -171,11 +160,6 @@ impl Replica {
     #[inline]
     pub fn is_short_of_memory(&self) -> bool {
         self.engine.is_short() && !self.eviction.is_on()
-    }
-
-    #[inline]
-    fn is_log_full(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.is_full())
     }
 
     /// See [`Engine::prefetch`].
@@ -189,7 +173,7 @@ impl Replica {
             self.engine.undo(partition, key, version);
         } else if let Some(held) = self.engine.meta(partition, key).filter(|held| held.version <= version) {
             let lost = (!held.removed).then_some(partition);
-            self.losing(lost.into_iter(), || _ = self.engine.undo(partition, key, held.version));
+            self.receipts.losing(lost.into_iter(), || _ = self.engine.undo(partition, key, held.version));
         }
     }
 
@@ -198,10 +182,10 @@ impl Replica {
     pub fn wipe(&self, floor: Version) {
         self.proofs.note_gaps_in_all();
         self.wipe_floor.fetch_max(floor.time, Ordering::AcqRel);
-        if let Some(log) = &self.log {
+        if let Some(log) = self.journal.log() {
             log.note_wiped(floor.time);
         }
-        self.losing(0..u16::MAX, || self.engine.wipe());
+        self.receipts.losing(0..u16::MAX, || self.engine.wipe());
         self.hints.wipe();
     }
 
@@ -231,24 +215,44 @@ impl Replica {
     /// The injected bugs; always empty outside tests.
     #[inline]
     pub(crate) fn injected(&self) -> Bugs {
-        if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
+        self.journal.injected()
     }
 
-    /// The current batch sizes.
+    /// Whether transfers should bring no new keys, because the disk is full or they would fill it.
+    pub(super) fn declines_copies(&self) -> bool {
+        self.journal.is_disk_full() || self.is_standing_by()
+    }
+
+    /// See [`Replica::note_standby`].
     #[must_use]
-    pub fn limits(&self) -> &Limits {
-        self.limits.get().unwrap_or(&Limits::DEFAULT)
+    pub fn is_standing_by(&self) -> bool {
+        self.is_standing_by.load(Ordering::Relaxed)
     }
 
-    /// Whether the cluster exceeds `small_cluster_max`, so that most pairs of members rarely talk.
+    /// Records whether the node gives up its partitions for lack of disk space.
+    pub fn note_standby(&self, is_standing_by: bool) {
+        self.is_standing_by.store(is_standing_by, Ordering::Relaxed);
+    }
+
+    /// About the bytes that the log entries of all records take.
     #[must_use]
-    pub fn is_large(&self, view: &crate::cluster::ClusterView) -> bool {
-        self.limits().small_cluster_max < view.size()
+    pub fn logged_bytes(&self) -> u64 {
+        let usage = self.usage();
+        (usage.payload_bytes + Entry::record_bytes(0, 0) * (usage.keys + usage.tombstones)) as u64
     }
 
-    /// Replaces the default batch sizes; only the first call has an effect.
-    pub fn set_limits(&self, limits: Limits) {
-        self.limits.get_or_init(|| limits);
+    /// Appends a metadata entry that concerns only one partition. Call it under that partition's lock.
+    #[inline]
+    pub(crate) fn note_for(&self, partition: u16, entry: &Entry<'_>) {
+        if let Some(log) = self.journal.local_log() {
+            log.append_unchanged(self.engine.shard_of(partition), entry);
+        }
+    }
+
+    /// Compacts one page of a partition; see [`compact`](crate::storage::Engine::compact).
+    #[must_use]
+    pub fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
+        self.engine.compact(partition, epoch, cursor)
     }
 
     /// The digest of a partition's records.
@@ -296,7 +300,7 @@ impl Replica {
 
     /// Drops a partition and frees its memory at once. After a handoff, use [`Replica::drop_partition`].
     pub fn forget_partition(&self, partition: u16) {
-        self.losing([partition].into_iter(), || self.engine.forget_partition(partition));
+        self.receipts.losing([partition].into_iter(), || self.engine.forget_partition(partition));
     }
 
     /// Applies a missed wipeout: drops a partition's records up to this time.
@@ -313,7 +317,7 @@ impl Replica {
                 }
                 true
             });
-            self.losing((!old.is_empty()).then_some(partition).into_iter(), || {
+            self.receipts.losing((!old.is_empty()).then_some(partition).into_iter(), || {
                 old.drain(..).for_each(|(key, version)| _ = self.engine.undo(partition, &key, version));
             });
         }

@@ -172,7 +172,7 @@ impl FloorExchange {
         // Notices may be lost, so one member is reminded in each tick.
         scope.reminded = (scope.reminded + 1) % count;
         scope.unchanged_for = if scope.announced == floors { scope.unchanged_for + 1 } else { 0 };
-        let is_routine = self.replica.is_large(turn.view)
+        let is_routine = self.replica.journal.is_large(turn.view)
             && u64::from(count) < scope.unchanged_for
             && self.replica.eviction.schedule() == Default::default();
         let is_its_turn = !is_routine

@@ -18,9 +18,9 @@ use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::eviction::Eviction;
 use crate::replica::expiry::Expiry;
 use crate::replica::hint::Hints;
+use crate::replica::journal::Journal;
 use crate::replica::numbers::Numbers;
 use crate::replica::proofs::Proofs;
-use crate::replica::receipts::Receipts;
 use crate::replica::reconcile::Reconciler;
 use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{ReplicaStates, Rules};
@@ -71,21 +71,21 @@ impl Foundation {
             .then(|| Arc::new(Log::remote(geometry, buffers.log_bytes, config.partitions_log2)));
         let log = remote_log.clone().or_else(|| boot.log.clone());
         let engine = Ram::with_workers(chunks, boot.seed, log.clone(), config.workers);
-        let engine: Box<dyn Engine> = match boot.log.as_ref().and_then(|log| log.space()) {
-            Some(space) => Box::new(Tiered::new(engine, space)),
-            None => Box::new(engine),
+        let engine: Arc<dyn Engine> = match boot.log.as_ref().and_then(|log| log.space()) {
+            Some(space) => Arc::new(Tiered::new(engine, space)),
+            None => Arc::new(engine),
         };
         let witnesses = Witnesses::new(Arc::clone(&budget), boot.seed);
         let window = Duration::from_millis(config.reply_window_ms);
-        let mut replica =
-            Replica::new(engine, hints, witnesses, log).with_local_log(boot.log.clone()).with_items(
+        let mut replica = Replica::new(engine, Journal::new(log, boot.log.clone()), hints, witnesses)
+            .with_items(
                 Expiry::new(config.consistency == Consistency::Available),
                 Eviction::new(view.partitions(), config.when_full == WhenFull::Evict),
                 Numbers::new(Arc::clone(&budget), window),
             );
         replica.proofs = Proofs::new(view.partitions());
         if config.consistency == Consistency::Available {
-            replica.receipts = Receipts::new(view.partitions(), boot.seed);
+            replica = replica.with_receipts(view.partitions(), boot.seed);
         }
         let replica = Arc::new(replica);
         let states = Arc::new(ReplicaStates::new(

@@ -58,7 +58,7 @@ impl LocalCapacity {
 
     /// Records the free space of the data directory's filesystem.
     pub fn note_free_space(&self, free_bytes: u64) {
-        let held_bytes = self.replica.log_state().map_or(0, |log| log.held_bytes);
+        let held_bytes = self.replica.journal.log_state().map_or(0, |log| log.held_bytes);
         // Whole slots, so that other users of the filesystem rarely change the node's report.
         let usable_bytes = free_bytes - free_bytes % self.slot_bytes();
         self.disk_bytes.store(held_bytes.saturating_add(usable_bytes), Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl LocalCapacity {
 
     /// The size of one slot file, the unit in which the log grows.
     pub(super) fn slot_bytes(&self) -> u64 {
-        self.replica.local_log().map_or(SEGMENT_BYTES, |log| log.geometry().segment_bytes()) as u64
+        self.replica.journal.local_log().map_or(SEGMENT_BYTES, |log| log.geometry().segment_bytes()) as u64
     }
 
     /// The capacity for metrics and statistics: the engine's, without a last chunk that the budget cannot grant now.
@@ -86,7 +86,7 @@ impl LocalCapacity {
 
     /// The use of the budget up to which records get memory.
     fn ceiling_bytes(&self) -> usize {
-        let log_bytes = self.replica.local_log().map_or(0, |log| log.limit_bytes());
+        let log_bytes = self.replica.journal.local_log().map_or(0, |log| log.limit_bytes());
         let memory_bytes = self.budget.limit_bytes() + self.overhead_bytes + log_bytes;
         self.budget.limit_bytes().saturating_sub(memory_bytes / RECORDS_SHARE)
     }
@@ -94,7 +94,7 @@ impl LocalCapacity {
     /// Offers unused record memory to the log buffer. The budget is not charged, so a loan cannot cause eviction, tombstone GC or a
     /// refusal. With `backups` the local log has no records, and needs none.
     pub(crate) fn lend_to_log(&self, now: Instant, loan: &mut Loan) {
-        let Some(log) = self.replica.local_log().filter(|_| self.backup_copies == 0) else { return };
+        let Some(log) = self.replica.journal.local_log().filter(|_| self.backup_copies == 0) else { return };
         let memory_bytes = self.ceiling_bytes().saturating_sub(self.budget.used_bytes()) as u64;
         // The other half is for what the buffered writes add: records in memory, and a larger reserve on disk.
         let bytes = memory_bytes.min(self.spare_disk_bytes(log)) as usize / 2;
@@ -120,7 +120,7 @@ impl LocalCapacity {
     /// About the live bytes at which the filesystem or `disk-mib` refuses new keys, if the free space is known.
     pub(super) fn disk_capacity_bytes(&self) -> Option<u64> {
         let disk_bytes = Some(self.disk_bytes.load(Ordering::Relaxed)).filter(|bytes| 0 < *bytes)?;
-        let (log, live_bytes) = (self.replica.local_log()?, self.replica.usage().live_bytes as u64);
+        let (log, live_bytes) = (self.replica.journal.local_log()?, self.replica.usage().live_bytes as u64);
         if log.is_full() {
             // Under a quota the filesystem reports space that the node cannot get.
             return Some(live_bytes);
@@ -145,7 +145,7 @@ impl LocalCapacity {
     #[must_use]
     pub fn room_for(&self, demand: &Demand, filesystem: Option<Filesystem>) -> Room {
         let capacity = self.capacity_for(demand);
-        match self.replica.log().zip(filesystem) {
+        match self.replica.journal.log().zip(filesystem) {
             Some((log, Filesystem { device, free_bytes })) => {
                 // Under a quota the filesystem reports space that the node cannot get.
                 let free_bytes = if log.is_full() { 0 } else { free_bytes };

@@ -117,7 +117,7 @@ impl LayoutPlanner {
         *kept.lock() = Some(plan);
         shortfall.map(|shortfall| Shortfall {
             has_values_on_disk: self.replica.tiered().is_some(),
-            has_disk: self.replica.keeps_data(),
+            has_disk: self.replica.journal.keeps_data(),
             ..shortfall
         })
     }

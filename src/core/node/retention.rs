@@ -212,11 +212,11 @@ impl Retention {
     pub(super) fn lacks_receipts(&self, now: Instant) -> bool {
         let departure = self.state.lock().windows.absences().map(|(_, times)| times.start).min();
         departure.unwrap_or_else(|| self.clock.time_at(now).as_nanos())
-            < self.replica.untracked_until().time()
+            < self.replica.receipts.untracked_until().time()
     }
 
     fn log_changes(&self, state: &mut State, notes_max: usize) {
-        for _ in (0..notes_max).take_while(|_| self.replica.admits_bookkeeping()) {
+        for _ in (0..notes_max).take_while(|_| self.replica.journal.admits_bookkeeping()) {
             if !state.windows.is_logged_as(&state.logged) {
                 self.log_windows(state);
             }
@@ -224,13 +224,13 @@ impl Retention {
             if page.is_empty() {
                 return;
             }
-            self.replica.log_annex(&Note::Entries(page));
+            self.replica.receipts.log_annex(&Note::Entries(page));
         }
     }
 
     fn log_windows(&self, state: &mut State) {
         state.logged.clone_from(&state.windows);
-        self.replica.log_annex(&Note::Windows(state.windows.clone()));
+        self.replica.receipts.log_annex(&Note::Windows(state.windows.clone()));
     }
 
     /// Logs the state again, before compaction frees its entries. The rest of a large table follows in the next ticks, so that it

@@ -191,7 +191,7 @@ impl TombstoneGc {
             has_release_before(RECEIPTS_SINCE) && !inject!(self.replica, expiries_need_no_receipts);
         let kept_for = if lacks_receipts { EXPIRY_KEPT_WITHOUT_RECEIPTS } else { EXPIRY_KEPT_FOR };
         let due = self.clock.time_at(turn.now - kept_for).min(departure);
-        let untracked_until = self.replica.untracked_until().time();
+        let untracked_until = self.replica.receipts.untracked_until().time();
         let mut early = self.early_gc.lock();
         early.awaits_handoff = awaits_handoff;
         early.goes_by_age = has_release_before(HANDOVERS_SINCE);

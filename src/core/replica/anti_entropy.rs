@@ -205,7 +205,7 @@ impl AntiEntropy {
 
     /// Forgets all results and receipts, and abandons the pulls, because this node now accepts records that it has ignored so far.
     pub fn start_over(&self) {
-        self.local.replica.losing(0..u16::MAX, || {});
+        self.local.replica.receipts.losing(0..u16::MAX, || {});
         for partner in self.state.lock().partners.values_mut() {
             partner.running.clear();
             partner.forget_results();
@@ -250,10 +250,10 @@ impl AntiEntropy {
         state.publish_incomplete(local);
         // Another pause would void the comparisons, and all members may be short of CPU. With data directories, the catch-up
         // may wait for a handoff.
-        let is_premature = local.replica.is_large(turn.view)
+        let is_premature = local.replica.journal.is_large(turn.view)
             && local.states.condition().was_paused()
             && local.states.condition().has_joined()
-            && !local.replica.keeps_data();
+            && !local.replica.journal.keeps_data();
         if !local.states.condition().is_unverified() && !is_checking && !is_premature {
             state.end_syncs(local, turn);
             state.send_compares(local, turn);

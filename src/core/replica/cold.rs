@@ -61,7 +61,7 @@ impl Replica {
         if self.cold(partition, key).as_ref() != Some(cold) || self.is_unreadable(cold) {
             return;
         }
-        self.log.iter().for_each(|log| log.note_failed_read(cold.entry.slot));
+        self.journal.log().into_iter().for_each(|log| log.note_failed_read(cold.entry.slot));
         let mut unreadable = self.unreadable.lock();
         if UNREADABLE_MAX <= unreadable.len() {
             unreadable.pop_front();

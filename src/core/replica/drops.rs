@@ -15,7 +15,7 @@ pub(super) struct Allowance(AtomicUsize);
 impl Replica {
     /// Renews the allowance and continues to free the last dropped partition. Call it at the start of each controller tick.
     pub fn resume_drops(&self) {
-        self.free_dropped(self.limits().drops_per_tick);
+        self.free_dropped(self.journal.limits().drops_per_tick);
     }
 
     /// Empties a partition that has been handed off. Returns `false`, and does nothing, if this tick's allowance is used up.
@@ -24,7 +24,7 @@ impl Replica {
         let allowance = self.drops.0.load(Relaxed);
         if 0 < allowance {
             self.completeness.note_loss(partition);
-            self.losing([partition].into_iter(), || self.engine.detach_partition(partition));
+            self.receipts.losing([partition].into_iter(), || self.engine.detach_partition(partition));
             self.free_dropped(allowance);
         }
         0 < allowance

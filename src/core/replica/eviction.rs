@@ -193,7 +193,7 @@ impl Replica {
         self.eviction.clear_schedule();
         self.wipe_floor.store(0, SeqCst);
         self.eviction.swept.store(0, SeqCst);
-        if let Some(log) = &self.log {
+        if let Some(log) = self.journal.log() {
             log.clear_wiped();
             if floor < before {
                 // An older release would take the highest floor in the log.
@@ -215,7 +215,7 @@ impl Replica {
 
     fn log_floor(&self) {
         if let time @ ACTIVATED.. = self.eviction.floor() {
-            self.note(&Entry::Floor { time });
+            self.journal.note(&Entry::Floor { time });
         }
     }
 
@@ -301,7 +301,7 @@ impl Replica {
             if eviction.dropped.load(Relaxed) == 0 { DROPPED_MAX } else { DROPPED_MAX_BESIDE_WRITES };
         for _ in 0..PAGES_MAX {
             let floor = eviction.floor();
-            if dropped_max <= dropped || eviction.has_swept(floor) || !self.admits_gc() {
+            if dropped_max <= dropped || eviction.has_swept(floor) || !self.journal.admits_gc() {
                 return;
             }
             match self.sweep_page(&mut shard, eviction.sweep_target.load(Relaxed).min(floor)) {

@@ -144,9 +144,9 @@ impl Replica {
 
     /// One background step of the default mode. Returns how many items were deleted since the last call.
     pub fn bury_expired(&self) -> u64 {
-        if self.admits_gc() {
+        if self.journal.admits_gc() {
             self.find_expired(
-                |_| if self.admits_gc() { Deletion::Now } else { Deletion::Later },
+                |_| if self.journal.admits_gc() { Deletion::Now } else { Deletion::Later },
                 |partition, key, version| self.bury(partition, key, version),
             );
         }

@@ -56,7 +56,7 @@ fn store(replica: &Replica, read: ReadSlot<'_>, record: &Copied<'_>, now: u64) -
         return Outcome::Newer;
     }
     if value.is_some() {
-        replica.expect_load(partition, &key, version.time, now);
+        replica.receipts.expect_load(partition, &key, version.time, now);
     }
     let before = replica.meta(partition, &key);
     if let Some(held) = before.filter(|held| version <= held.version) {

@@ -77,7 +77,7 @@ fn page(
     let (mut answer, mut cursor, with_values) =
         (Answer::new(out), Cursor(request.cursor), request.with_values);
     let (mut ranges, mut all_complete) = (&request.ranges[..], since == 0);
-    let mut entries_left = replica.limits().entries_per_page;
+    let mut entries_left = replica.journal.limits().entries_per_page;
     for _ in 0..SCANS_PER_PAGE {
         let Some(&(partition, leaves)) = ranges.first().filter(|_| 0 < entries_left && !answer.is_full())
         else {
@@ -160,7 +160,7 @@ fn records(
     out: &mut Vec<u8>,
 ) -> Result<(), IsUnreadable> {
     let (mut answer, mut bytes) = (Answer::new(out), Vec::new());
-    for &(partition, key) in keys.iter().take(replica.limits().entries_per_page) {
+    for &(partition, key) in keys.iter().take(replica.journal.limits().entries_per_page) {
         if answer.is_full() {
             break;
         }

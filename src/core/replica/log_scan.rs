@@ -102,7 +102,7 @@ impl LogScan {
     /// A request to send now. Call it until there is none; the responses need not be told apart.
     pub fn next_request(&mut self, replica: &Replica) -> Option<Vec<u8>> {
         let request = if self.is_planned {
-            let log = replica.log().filter(|log| self.in_flight < LANES && log.admits_repair())?;
+            let log = replica.journal.log().filter(|log| self.in_flight < LANES && log.admits_repair())?;
             let from = self.cursors.pop().or_else(|| self.begin_segment())?;
             Request::Page {
                 partitions: self.plan.partitions.clone(),

@@ -230,14 +230,7 @@ impl Replica {
     /// Records and logs a result whose write is not in this node's log. `time` is cluster time in nanoseconds.
     pub fn note_number(&self, partition: u16, request: RequestKey, time: u64, number: u64) {
         self.numbers.insert(request.short(), number);
-        self.log_number(partition, request, time, number);
-    }
-
-    /// Logs a counter result without adding it to the table.
-    pub fn log_number(&self, partition: u16, request: RequestKey, time: u64, number: u64) {
-        if let Some(log) = &self.log {
-            log.append(&Entry::Number { partition, request, time, number });
-        }
+        self.journal.log_number(partition, request, time, number);
     }
 }
 

@@ -20,12 +20,12 @@ pub(super) mod tests;
 pub use statement::{Purpose, STATEMENT_BYTES_MAX, Statement, Wrapped};
 pub use stored::{ReplayedReceipts, annex_of, salvage_note};
 
-use super::Replica;
+use super::journal::Journal;
 use crate::peer::{PartitionSet, transfer};
 use crate::sorted::VecMap;
 use crate::storage::digest::ALL_LEAVES;
 use crate::storage::tally::Checkpoint;
-use crate::storage::{Cursor, Scan};
+use crate::storage::{Cursor, Engine, Scan};
 use crate::sync::{Mutex, MutexGuard};
 use lineage::Lineage;
 use loads::Loads;
@@ -45,9 +45,14 @@ impl CopyId {
     }
 }
 
-/// The receipts of one node. The default, for strict mode, keeps none. Locked after anti-entropy and before the engine.
-#[derive(Debug, Default)]
-pub struct Receipts(Option<Mutex<Book>>);
+/// The receipts of one node.
+#[derive(Debug)]
+pub struct Receipts {
+    /// `None` in strict mode, which keeps none. Locked after anti-entropy and before the engine.
+    book: Option<Mutex<Book>>,
+    engine: Arc<dyn Engine>,
+    journal: Arc<Journal>,
+}
 
 #[derive(Debug, Default)]
 struct Book {
@@ -56,7 +61,7 @@ struct Book {
     sealed: Checkpoint,
     /// The first checkpoint that covers every stored value.
     needed: Checkpoint,
-    /// See [`Replica::untracked_until`].
+    /// See [`Receipts::untracked_until`].
     untracked_until: Checkpoint,
     table: Table,
     /// The lineage of each local copy, indexed by partition.
@@ -78,26 +83,6 @@ pub struct Match {
     pub own: CopyId,
     /// The ID of the member's copy.
     pub theirs: CopyId,
-}
-
-impl Receipts {
-    pub(super) fn are_kept(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// The state of an empty node. `seed` is new at every start.
-    #[must_use]
-    pub fn new(partitions: u16, seed: u64) -> Self {
-        let run = CopyId(xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()));
-        let lineage = Arc::new(Lineage::new(run));
-        let book = Book {
-            run,
-            lineages: vec![lineage; partitions.into()],
-            loads: vec![Loads::NONE; partitions.into()],
-            ..Book::default()
-        };
-        Self(Some(Mutex::new(book)))
-    }
 }
 
 impl Book {
@@ -123,9 +108,31 @@ impl Book {
     }
 }
 
-impl Replica {
+impl Receipts {
+    /// Keeps no receipts until [`Self::kept`].
+    pub(super) fn new(engine: Arc<dyn Engine>, journal: Arc<Journal>) -> Self {
+        Self { book: None, engine, journal }
+    }
+
+    /// Begins with the state of an empty node.
+    pub(super) fn kept(self, partitions: u16, seed: u64) -> Self {
+        let run = CopyId(xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()));
+        let lineage = Arc::new(Lineage::new(run));
+        let book = Book {
+            run,
+            lineages: vec![lineage; partitions.into()],
+            loads: vec![Loads::NONE; partitions.into()],
+            ..Book::default()
+        };
+        Self { book: Some(Mutex::new(book)), ..self }
+    }
+
+    pub(super) fn are_kept(&self) -> bool {
+        self.book.is_some()
+    }
+
     fn book(&self) -> Option<MutexGuard<'_, Book>> {
-        self.receipts.0.as_ref().map(Mutex::lock)
+        self.book.as_ref().map(Mutex::lock)
     }
 
     /// Locks the book, seals it at least up to `checkpoint`, and adds the engine's new late values to the lineages.
@@ -193,7 +200,7 @@ impl Replica {
     /// Voids the receipts of some partitions, and runs `lose` under the same lock. `lose` drops values that no write,
     /// delete, expiry or flush has removed.
     pub(super) fn losing(&self, partitions: impl Iterator<Item = u16>, lose: impl FnOnce()) {
-        let Some(mut book) = self.book().filter(|_| !inject!(self, losses_keep_receipts)) else {
+        let Some(mut book) = self.book().filter(|_| !inject!(self.journal, losses_keep_receipts)) else {
             return lose();
         };
         let partitions = partitions.take_while(|it| book.partitions().contains(it));
@@ -217,7 +224,7 @@ impl Replica {
         drop(self.sealed_book(source.checkpoint()));
     }
 
-    /// Accounts for a page of a transfer, before its records are [stored](Self::store_copy). `None` if it is invalid.
+    /// Accounts for a page of a transfer, before its records are [stored](super::Replica::store_copy). `None` if it is invalid.
     pub(super) fn expect_copies(&self, page: &[u8], source: Option<&Statement>) -> Option<()> {
         let mut oldest: VecMap<u16, Checkpoint> = VecMap::new();
         transfer::records(page, |record| {
@@ -256,7 +263,7 @@ impl Replica {
         let (mut oldest, mut next) = (Checkpoint::MAX, Some(Cursor::default()));
         while let Some(cursor) = next.filter(|_| bound < oldest) {
             let scan = Scan { leaves: ALL_LEAVES, cursor, with_values: false, since: 0 };
-            next = self.scan_page(partition, scan, &mut |_, meta, _| {
+            next = self.engine.scan_page(partition, scan, &mut |_, meta, _| {
                 if !meta.removed {
                     oldest = oldest.min(Checkpoint::before(meta.version.time));
                 }

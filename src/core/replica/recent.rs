@@ -40,7 +40,7 @@ impl RecentPass {
             listed += size.records * leaves.count_ones() as usize / LEAVES;
             (records, bytes) = (records + size.records, bytes + size.live_bytes);
         }
-        let is_long = 0 < records && replica.limits().long_listing <= listed;
+        let is_long = 0 < records && replica.journal.limits().long_listing <= listed;
         is_long.then(|| Self {
             since: (current_until - MARGIN).as_nanos(),
             with_values: bytes / records <= STREAMED_RECORD_BYTES_MAX && replica.tiered().is_none(),

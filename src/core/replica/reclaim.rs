@@ -86,7 +86,7 @@ impl Replica {
         let memory_bytes = self.memory_bytes();
         let would_be_copied =
             horizons.is_rebalancing && memory_bytes / COPIED_SHARE < usage.reclaimable_bytes;
-        let is_short = || self.engine.is_short() || self.is_disk_full();
+        let is_short = || self.engine.is_short() || self.journal.is_disk_full();
         self.collect_while(Tombstone::Acknowledged, horizons.urgent_deletes, || {
             would_be_copied || is_short()
         });
@@ -114,7 +114,7 @@ impl Replica {
         let mut collected = 0;
         while collected < COLLECTED_MAX
             && is_wanted()
-            && self.admits_gc()
+            && self.journal.admits_gc()
             && let count @ 1.. = self.collect(kind, older_than)
         {
             collected += count;
@@ -186,14 +186,14 @@ impl Replica {
         let shard = self.engine.shard_of(partition);
         let collect = |kind, horizon: &AtomicU64| 0 < self.collect(kind, horizon.load(Relaxed));
         let reclaim = || {
-            !self.is_saturated()
+            !self.journal.is_saturated()
                 && (collect(Tombstone::Acknowledged, &self.gc.urgent_deletes)
                     || collect(Tombstone::Expiry, &self.gc.urgent_expiries)
                     || (has_items && self.bury_urgently(shard))
                     || collect(Tombstone::Transient, &self.gc.urgent_deletes)
                     || self.collect_surplus())
         };
-        !self.is_disk_full()
+        !self.journal.is_disk_full()
             && ((has_items && self.drop_evicted(shard))
                 || reclaim()
                 || (has_items && self.eviction.is_on() && self.evict()))

@@ -104,7 +104,7 @@ impl Local {
 
     /// Whether the writes around this cluster time may have been replicated without receipts.
     fn was_untracked_at(&self, time: Instant) -> bool {
-        (time - DEPARTURE_MARGIN).as_nanos() < self.replica.untracked_until().time()
+        (time - DEPARTURE_MARGIN).as_nanos() < self.replica.receipts.untracked_until().time()
     }
 }
 

@@ -142,12 +142,12 @@ impl Pull {
         for (&partition, transfer) in &mut self.partitions {
             let theirs = statement.copy(partition)?;
             if self.first.is_none() {
-                let (own, tally) = replica.tally(partition, statement.checkpoint());
+                let (own, tally) = replica.receipts.tally(partition, statement.checkpoint());
                 transfer.began = Some((Match { partition, own, theirs }, tally));
             }
             transfer.began.take_if(|(began, _)| began.theirs != theirs);
             transfer.deleted_until =
-                replica.covers(partition, &statement).map_or(0, |it| it.time().saturating_sub(1));
+                replica.receipts.covers(partition, &statement).map_or(0, |it| it.time().saturating_sub(1));
         }
         *(if self.first.is_none() { &mut self.first } else { &mut self.latest }) = Some(statement);
         Some(rest)
@@ -165,7 +165,7 @@ impl Pull {
             self.partitions.values().filter(|it| it.outcome == Outcome::Complete && !it.has_wiped_values);
         let mut matches = Vec::new();
         for (found, tally_before) in whole.filter_map(|transfer| transfer.began) {
-            let tally = replica.tally(found.partition, first.checkpoint()).1.or(tally_before);
+            let tally = replica.receipts.tally(found.partition, first.checkpoint()).1.or(tally_before);
             each(
                 found,
                 first.checkpoint(),
@@ -173,7 +173,7 @@ impl Pull {
             );
             matches.push(found);
         }
-        replica.take_receipts(&matches, first.checkpoint(), Some(first), is_fallback);
+        replica.receipts.take_receipts(&matches, first.checkpoint(), Some(first), is_fallback);
     }
 
     /// The partitions of this pull, each with its result so far.
@@ -194,7 +194,7 @@ impl Pull {
             && matches!(self.stage, Stage::Stream | Stage::Records)
             && let Some((statement, _)) = Statement::take_from(response)
         {
-            replica.seal_for_copies(&statement);
+            replica.receipts.seal_for_copies(&statement);
         }
     }
 
@@ -230,7 +230,7 @@ impl Pull {
 
     fn plan_step(&mut self, replica: &Replica) -> Step {
         self.skip_what_cannot_be_stored(replica);
-        let limits = replica.limits();
+        let limits = replica.journal.limits();
         let is_batch_ready = self.to_list.is_empty() || limits.records_per_request <= self.wanted.len();
         self.stage = if !self.to_stream.is_empty() {
             Stage::Stream
@@ -241,7 +241,7 @@ impl Pull {
         } else {
             return Step::Done;
         };
-        if self.stage != Stage::Keys && (!replica.admits_repair() || !self.to_load.is_empty()) {
+        if self.stage != Stage::Keys && (!replica.journal.admits_repair() || !self.to_load.is_empty()) {
             return Step::WaitForDisk;
         }
         if self.stage == Stage::Records {
@@ -268,7 +268,7 @@ impl Pull {
         while let Some(range) = self.to_stream.pop_back() {
             self.to_list.push_front(range);
         }
-        let is_stuck = replica.is_disk_full() && replica.is_behind();
+        let is_stuck = replica.journal.is_disk_full() && replica.journal.is_behind();
         for (partition, key) in std::mem::take(&mut self.wanted) {
             if replica.meta(partition, &key).is_none() {
                 self.degrade(partition, Outcome::Refused);
@@ -396,7 +396,7 @@ impl Pull {
 
     /// Applies the records of a response and returns how many of the requested items it finishes.
     fn apply(&mut self, replica: &Replica, bytes: &[u8]) -> Option<usize> {
-        replica.expect_copies(bytes, self.latest.as_ref())?;
+        replica.receipts.expect_copies(bytes, self.latest.as_ref())?;
         let has_retained = 0 < replica.retained.count();
         transfer::records(bytes, |record| {
             let Copied { partition, key, version, value, is_set: is_structured } = *record;
@@ -437,7 +437,7 @@ impl Pull {
             let retained = replica.retained.of(key.as_bytes());
             time < retained.time
                 && !source.may_have_loaded_since(partition, key, retained.at)
-                && !replica.may_have_loaded_since(partition, key, retained.at)
+                && !replica.receipts.may_have_loaded_since(partition, key, retained.at)
         };
         let was_deleted = time <= transfer.deleted_until || self.latest.as_ref().is_some_and(has_tombstone);
         transfer.has_deleted_values |= was_deleted;

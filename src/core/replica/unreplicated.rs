@@ -7,13 +7,15 @@
 //! Invariant: a write that skipped a replica is acknowledged only after a mark that covers it, which in sync mode is fsynced.
 //! While a mark says that this node may have the only copy of a write, the log's time is at most [`REVIEW_EVERY`] old.
 
-use super::Replica;
 use super::anti_entropy::AntiEntropy;
 use super::completeness::REPAIRED_WITHIN;
+use super::journal::Journal;
 use crate::cluster::Turn;
 use crate::log::Entry;
+use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// How often the marks are compared with the progress of repair.
 pub const REVIEW_EVERY: Duration = Duration::from_secs(1);
@@ -65,9 +67,16 @@ pub struct Unreplicated {
     pub sole: Period,
 }
 
-/// The marks of this process.
+/// The marks of the writes that skipped a replica.
+#[derive(Debug)]
+pub struct SkipMarks {
+    /// Locked before the log.
+    marks: Mutex<Marks>,
+    journal: Arc<Journal>,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Marks {
+struct Marks {
     logged: Unreplicated,
     /// In sync mode, the log offset after the last mark.
     offset: u64,
@@ -75,7 +84,11 @@ pub(super) struct Marks {
     added_at: Instant,
 }
 
-impl Replica {
+impl SkipMarks {
+    pub(super) fn new(journal: Arc<Journal>) -> Self {
+        Self { marks: Mutex::default(), journal }
+    }
+
     /// Calls `read` with the current state. No mark is logged meanwhile, so `read` may log that state itself.
     pub fn with_unreplicated<T>(&self, read: impl FnOnce(Unreplicated) -> T) -> T {
         read(self.marks.lock().logged)
@@ -119,7 +132,7 @@ impl Replica {
 
     /// Marks a period in which this node was out of contact.
     pub fn mark_sole(&self, now: Instant, period: Period) {
-        if self.keeps_data() && !period.is_empty() {
+        if self.journal.keeps_data() && !period.is_empty() {
             let mut marks = self.marks.lock();
             marks.added_at = marks.added_at.max(now);
             let next = Unreplicated { sole: marks.logged.sole.hull(period), ..marks.logged };
@@ -140,7 +153,7 @@ impl Replica {
     /// cluster has been in sync.
     pub(super) fn review_marks(&self, turn: &Turn<'_>, repair: &AntiEntropy, settled_for: Duration) -> bool {
         let (sole, added_at) = self.sole_writes();
-        if sole.is_empty() || self.is_behind() {
+        if sole.is_empty() || self.journal.is_behind() {
             return false;
         }
         // Under steady writes, digests may never be equal.
@@ -162,8 +175,8 @@ impl Replica {
     fn log_marks(&self, marks: &mut Marks, next: Unreplicated) {
         if std::mem::replace(&mut marks.logged, next) != next {
             let [skipping, sole] = [next.skipping, next.sole].map(|period| [period.from, period.until]);
-            self.note(&Entry::Unreplicated { skipping, sole });
-            marks.offset = self.commit_queue().map_or(0, |queue| queue.end());
+            self.journal.note(&Entry::Unreplicated { skipping, sole });
+            marks.offset = self.journal.commit_queue().map_or(0, |queue| queue.end());
         }
     }
 }
@@ -171,17 +184,16 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::write::tests::replica_with;
 
     const START: u64 = 2 * SERIES_GAP;
 
     #[test]
     fn an_outage_needs_few_marks_and_each_write_is_covered_at_once() {
-        let (replica, mut states) = (replica_with(5, false), Vec::new());
+        let (marks, mut states) = (SkipMarks::new(Journal::new(None, None).into()), Vec::new());
         for time in (START..START + 10 * PRECISION).step_by(PRECISION as usize / 100) {
-            replica.mark_skip(Instant::ZERO, time, time, true);
-            assert!(replica.sole_writes().0.contains(time));
-            states.push(replica.with_unreplicated(|state| state));
+            marks.mark_skip(Instant::ZERO, time, time, true);
+            assert!(marks.sole_writes().0.contains(time));
+            states.push(marks.with_unreplicated(|state| state));
         }
         states.dedup();
         assert_eq!((states.len(), states[9].skipping.from), (10, START));
@@ -189,13 +201,13 @@ mod tests {
 
     #[test]
     fn a_gap_begins_a_new_series_but_only_repair_clears_sole_writes() {
-        let (replica, later) = (replica_with(5, false), START + SERIES_GAP + 1);
-        replica.mark_skip(Instant::from_nanos(2), START, START, true);
-        replica.mark_skip(Instant::from_nanos(3), later, later, false);
-        assert_eq!(replica.with_unreplicated(|state| state.skipping), Period { from: later, until: later });
+        let (marks, later) = (SkipMarks::new(Journal::new(None, None).into()), START + SERIES_GAP + 1);
+        marks.mark_skip(Instant::from_nanos(2), START, START, true);
+        marks.mark_skip(Instant::from_nanos(3), later, later, false);
+        assert_eq!(marks.with_unreplicated(|state| state.skipping), Period { from: later, until: later });
         let is_kept = [1, 2].map(|at| {
-            replica.mark_replicated(Instant::from_nanos(at));
-            replica.sole_writes().0.contains(START)
+            marks.mark_replicated(Instant::from_nanos(at));
+            marks.sole_writes().0.contains(START)
         });
         assert_eq!(is_kept, [true, false]);
     }

@@ -259,7 +259,7 @@ impl Replica {
         if self.meta(partition, key).is_some_and(|held| held.version == version) {
             // Otherwise a replay would take the logged write for a success, and acknowledge its retry.
 
-            self.force_done(
+            self.journal.force_done(
                 Instant::from_nanos(version.time),
                 request,
                 Status::OutOfSpace.code(Format::Protobuf),
@@ -279,6 +279,7 @@ pub(super) mod tests {
     use super::*;
     use crate::replica::eviction::Eviction;
     use crate::replica::expiry::ExpiryTime;
+    use crate::replica::journal::Journal;
     use crate::replica::{Expiry, Hints, Numbers, Witnesses};
     use crate::storage::{Budget, chunks::Chunks, ram::Ram};
     use crate::time::Duration;
@@ -289,11 +290,15 @@ pub(super) mod tests {
     /// An empty replica of one partition.
     pub(in crate::replica) fn replica_with(memory_mib: usize, evicts: bool) -> Replica {
         let budget = Arc::new(Budget::new(memory_mib << 20));
-        let engine = Box::new(Ram::new(Chunks::new(Arc::clone(&budget), 0, false), 1, None));
+        let engine = Arc::new(Ram::new(Chunks::new(Arc::clone(&budget), 0, false), 1, None));
         let numbers = Numbers::new(Arc::clone(&budget), Duration::ZERO);
-        let replica =
-            Replica::new(engine, Hints::new(Arc::clone(&budget), 0), Witnesses::new(budget, 1), None)
-                .with_items(Expiry::new(true), Eviction::new(1, evicts), numbers);
+        let replica = Replica::new(
+            engine,
+            Journal::new(None, None),
+            Hints::new(Arc::clone(&budget), 0),
+            Witnesses::new(budget, 1),
+        )
+        .with_items(Expiry::new(true), Eviction::new(1, evicts), numbers);
         replica.raise_floor(ACTIVATED);
         replica
     }

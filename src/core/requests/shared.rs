@@ -121,7 +121,7 @@ impl Shared {
             settings: parts.settings,
             link: parts.link,
             clock: parts.clock,
-            has_commit_queue: parts.replica.commit_queue().is_some(),
+            has_commit_queue: parts.replica.journal.commit_queue().is_some(),
             replica: parts.replica,
             states: parts.states,
             rules: parts.rules,

@@ -314,7 +314,7 @@ impl Strict {
 
     #[inline(never)]
     fn on_bundle(&self, turn: &mut Turn<'_>, from: Sender, mut bodies: Bundled<'_>) {
-        let _reservation = self.shared.replica.reserve_log(|| bodies.clone().count());
+        let _reservation = self.shared.replica.journal.reserve_log(|| bodies.clone().count());
         self.replication.batching(turn, |turn, output| {
             while self.prefetch_bodies(turn, bodies.clone().take(STAGE_KEYS)) {
                 for bytes in bodies.by_ref().take(STAGE_KEYS) {

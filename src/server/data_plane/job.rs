@@ -73,7 +73,7 @@ impl DataPlane for Node {
         self.protocol().is_reply_cache_nearly_full()
     }
     fn log_offsets(&self) -> (u64, u64) {
-        self.replica().log_offsets()
+        self.replica().journal.log_offsets()
     }
     fn report_listener_bottleneck(&self, is_bottleneck: bool) {
         self.status.report_listener_bottleneck(is_bottleneck);

@@ -586,7 +586,7 @@ fn is_stray_copy(hosts: &[Host], node: usize, key: &Key, now: Instant) -> bool {
         let host = Host::at(hosts, view.member(*index).address).map(|host| &hosts[host]);
         host.is_some_and(|host| 1 < host.boots && now < host.started_at + HANDED_OFF_WITHIN)
     };
-    !replica.keeps_data()
+    !replica.journal.keeps_data()
         && !view.is_replica_of(partition, view.me())
         && view.replicas_of(partition).iter().all(has_restarted)
         && !replica.hints.has_key(key)

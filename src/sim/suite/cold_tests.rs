@@ -76,7 +76,7 @@ impl Cluster {
     }
 
     fn log_bytes(&self) -> u64 {
-        self.node(0).replica().log_state().expect("it has a log").held_bytes
+        self.node(0).replica().journal.log_state().expect("it has a log").held_bytes
     }
 
     fn begin(&mut self, client: usize, number: usize, action: Action) -> OpId {
@@ -250,7 +250,7 @@ fn all_damaged_slots_are_freed_and_the_node_says_when() {
     cluster.ask(7..8, |_| Action::Get);
     cluster.rest(1);
     let damaged_slots =
-        |cluster: &Cluster| cluster.node(0).replica().log_state().map(|log| log.damaged_slots);
+        |cluster: &Cluster| cluster.node(0).replica().journal.log_state().map(|log| log.damaged_slots);
     assert_eq!(damaged_slots(&cluster), Some(2));
     cluster.put(7..151);
     while damaged_slots(&cluster) != Some(0) {
@@ -290,7 +290,7 @@ fn the_only_copy_of_a_damaged_value_does_not_stop_other_writes() {
     cluster.rest(4);
     let is_stored = |_| cluster.ask(20..40, put_of).iter().all(|(.., seen)| *seen == Seen::Done);
     assert!((0..150).all(is_stored));
-    let is_salvaged = |cluster: &Cluster| cluster.node(0).replica().log_state().unwrap().is_salvaged;
+    let is_salvaged = |cluster: &Cluster| cluster.node(0).replica().journal.log_state().unwrap().is_salvaged;
     cluster.put(20..40);
     cluster.rest(3);
     assert_eq!(cluster.wrong_keys(), [(7, Seen::Refused(Status::InternalFailure))]);

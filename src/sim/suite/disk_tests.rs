@@ -80,7 +80,7 @@ impl Cluster {
         self.world.hosts[0]
             .process
             .as_ref()
-            .and_then(|process| process.node.replica().log_state())
+            .and_then(|process| process.node.replica().journal.log_state())
             .expect("it runs")
     }
 

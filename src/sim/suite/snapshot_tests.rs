@@ -154,7 +154,8 @@ impl Cluster {
 
     fn held_slots(&self) -> u64 {
         let node = &self.world.hosts[0].process.as_ref().expect("it runs").node;
-        node.replica().log_state().expect("it has a log").held_bytes / Geometry::SMALL.segment_bytes() as u64
+        node.replica().journal.log_state().expect("it has a log").held_bytes
+            / Geometry::SMALL.segment_bytes() as u64
     }
 
     /// Sends one request to node 0, and returns the body of the response.

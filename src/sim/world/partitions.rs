@@ -125,7 +125,7 @@ impl World {
         };
         let are_separate = !(faults.outages.is_empty() && faults.partitions.is_empty())
             && running().any(|(_, node)| {
-                !node.replica().keeps_data()
+                !node.replica().journal.keeps_data()
                     && sources().any(|(_, peer)| peer.me() != node.me() && is_unknown(node, peer))
             });
         let has_merged = is_open && !are_separate && nodes().all(|(_, node)| node.view().is_settled());
@@ -146,7 +146,8 @@ impl World {
             && !partition.blocked.iter().any(|&(a, b)| self.has_removed(a, b) || self.has_removed(b, a));
         // A restart loses the hints, so anti-entropy delivers their writes.
         let awaits_repair = |node: &Node| {
-            partition.since < node.states().restored_until() && !node.replica().sole_writes().0.is_empty()
+            partition.since < node.states().restored_until()
+                && !node.replica().skip_marks.sole_writes().0.is_empty()
         };
         !living().any(has_hints)
             && !living().filter_map(|host| host.process.as_ref()).any(|process| awaits_repair(&process.node))

@@ -237,7 +237,7 @@ impl Metadata {
     fn persist_with(&self, persisted: &PersistedState, floors: &Floors) {
         let departed = persisted.departed.iter().flat_map(|(id, at)| [id.0, at.as_nanos()]);
         let schedule = self.replica.eviction.schedule();
-        self.replica.with_unreplicated(|unreplicated| {
+        self.replica.skip_marks.with_unreplicated(|unreplicated| {
             let parts = (
                 &persisted.extension,
                 &persisted.identity,
@@ -257,7 +257,7 @@ impl Metadata {
                 extension =
                     extension.and_then(|it| postcard::to_extend(&(persisted.former(), generations), it));
             }
-            self.replica.note(&Entry::Cluster {
+            self.replica.journal.note(&Entry::Cluster {
                 name: persisted.cluster,
                 me: persisted.me.0,
                 replaced: persisted.replaced,
@@ -306,14 +306,14 @@ impl Metadata {
         }
         self.note_departures(now, &view, &mut persisted);
         persisted.limit_departed();
-        if self.replica.keeps_data() {
+        if self.replica.journal.keeps_data() {
             self.note_for_restart(&view, &mut persisted);
         }
         let has_changed = persisted != *stored;
         // The horizon advances all the time, but matters only together with `purged_until`.
         persisted.swept = self.horizon.highest();
         if has_changed {
-            self.replica.note_time(time);
+            self.replica.journal.note_time(time);
             self.persist(&persisted);
         }
         *stored = persisted;
@@ -371,7 +371,7 @@ impl Metadata {
     /// Records in the log that this node is a member now.
     pub(crate) fn note_presence(&self, now: Instant) {
         if self.states.condition().has_joined() {
-            self.replica.note_time(self.clock.latest(now).as_nanos());
+            self.replica.journal.note_time(self.clock.latest(now).as_nanos());
             self.persist(&self.persisted.lock());
         }
     }

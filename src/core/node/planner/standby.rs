@@ -89,7 +89,7 @@ impl LayoutPlanner {
         let is_final = has_copied && self.member_reports.has_all_reports(&view);
         let needed = self.share_bytes(&view, &partitions);
         // The capacity of a full log is its live bytes, even if they fit only its buffer.
-        let has_overflowed = has_copied && self.backups.copies() == 0 && self.replica.is_disk_full();
+        let has_overflowed = has_copied && self.backups.copies() == 0 && self.replica.journal.is_disk_full();
         let capacity = if has_overflowed { capacity.min(needed.saturating_sub(1)) } else { capacity };
         let mut others = self.member_reports.reports(&view);
         others[usize::from(view.me())] = None;

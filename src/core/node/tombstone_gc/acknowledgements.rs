@@ -64,7 +64,7 @@ impl TombstoneGc {
     /// Advances the rounds, and marks what they have acknowledged.
     pub(super) fn review_acknowledgements(&self, turn: &mut Turn<'_>) {
         let state = &mut *self.acknowledgements.lock();
-        state.fsync_age.advance(turn.now, self.replica.log());
+        state.fsync_age.advance(turn.now, self.replica.journal.log());
         self.replica.acknowledge(&mut state.to_mark.0, state.to_mark.1);
         if DEPARTURES_EVERY <= turn.now.since(state.departures_at) {
             state.departures_at = turn.now;

@@ -31,12 +31,12 @@ impl State {
             };
             // A member that does not answer gets one datagram per retry.
             while partner.due <= turn.now
-                && messages < local.replica.limits().compares_per_tick
+                && messages < local.replica.journal.limits().compares_per_tick
                 && (partner.is_responsive(turn, index) || local.link.may_ask(turn, index, Topic::Compare))
             {
                 let asked = partner.send_compare(local, turn, index, &skipped);
                 messages += usize::from(0 < asked);
-                if asked < local.replica.limits().roots_per_message {
+                if asked < local.replica.journal.limits().roots_per_message {
                     let earliest = partner.items.values().map(|item| item.due).min();
                     partner.due = earliest.unwrap_or(Instant::FAR);
                     break;
@@ -97,7 +97,7 @@ impl Partner {
             .items
             .iter_mut()
             .filter(|(partition, item)| item.due <= turn.now && !skipped.contains(partition));
-        for (&partition, item) in due.take(local.replica.limits().roots_per_message) {
+        for (&partition, item) in due.take(local.replica.journal.limits().roots_per_message) {
             item.asked_at = turn.now;
             item.asked_root = local.replica.digest(partition).root();
             // A retry invalidates the reply in flight, so allow for the response time.

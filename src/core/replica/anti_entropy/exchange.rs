@@ -87,7 +87,7 @@ impl AntiEntropy {
             return partner.on_summary_answer(local, turn, asked_at, since, summary);
         }
         let counts_at = counts_since.unwrap_or(turn.now + 8 * COMPARE_TIME);
-        let retry_at = (turn.now + COMPARE_TIME).max(if local.replica.is_large(turn.view) {
+        let retry_at = (turn.now + COMPARE_TIME).max(if local.replica.journal.is_large(turn.view) {
             counts_at
         } else {
             turn.now
@@ -158,7 +158,7 @@ impl Local {
     fn compare_interval(&self, turn: &Turn<'_>, with: u16) -> Duration {
         let [mine, theirs] = [turn.view.me(), with].map(|index| turn.view.member(index).id.0);
         let (phase, period) = (mine ^ theirs.rotate_left(17), COMPARE_EVERY.as_nanos() as u64);
-        let passed = if self.replica.is_large(turn.view) {
+        let passed = if self.replica.journal.is_large(turn.view) {
             (turn.now.as_nanos() + phase % period) % period
         } else {
             0
@@ -175,7 +175,7 @@ impl Local {
         if covered.is_empty() {
             return;
         }
-        if let Some(claim) = self.replica.claim(turn.view.member(to).id, Claim::Partitions(covered)) {
+        if let Some(claim) = self.replica.journal.claim(turn.view.member(to).id, Claim::Partitions(covered)) {
             self.send(turn, to, &claim.message());
         }
     }

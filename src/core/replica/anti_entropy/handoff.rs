@@ -54,7 +54,9 @@ impl State {
                 Some(self.partners.get(&turn.view.member(*replica).id)?.items.get(&partition)?.wiped_at)
             };
             let earliest = turn.view.replicas_of(partition).iter().map(wiped_at).min().flatten();
-            if let Some(time) = earliest.filter(|time| absence.contains(time) && !local.replica.is_behind()) {
+            if let Some(time) =
+                earliest.filter(|time| absence.contains(time) && !local.replica.journal.is_behind())
+            {
                 local.replica.forget_until(partition, time);
             }
         }

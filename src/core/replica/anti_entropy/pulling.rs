@@ -168,7 +168,7 @@ impl State {
 
     /// Starts a pull from each source whose link has room for another. Returns whether more may fit.
     fn begin_one_pull_each(&mut self, local: &Local, turn: &mut Turn<'_>) -> bool {
-        let (limits, mut has_room) = (local.replica.limits(), false);
+        let (limits, mut has_room) = (local.replica.journal.limits(), false);
         let mut count = self.partners.values().filter(|partner| !partner.running.is_empty()).count();
         let mut in_transfer = self.in_transfer(turn.now);
         let (completeness, served) = (&local.replica.completeness, self.served_while_incomplete(turn));

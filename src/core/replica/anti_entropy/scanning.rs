@@ -66,7 +66,7 @@ impl State {
             partner.offered.retain(|partition| local.states.is_syncing(*partition));
             let is_ready =
                 usable_index(turn, *member).is_some_and(|index| partner.is_responsive(turn, index));
-            if !is_ready || partner.scanning.is_some() || local.replica.limits().pulls <= count {
+            if !is_ready || partner.scanning.is_some() || local.replica.journal.limits().pulls <= count {
                 continue;
             }
             let unoffered = partner.unoffered(local, turn, *member).into_iter();
@@ -170,7 +170,7 @@ impl Scanning {
         };
         let (records, mut copied, mut fits) = (self.scan.on_response(response)?, 0, true);
         self.advanced_at = turn.now;
-        local.replica.expect_copies(records, statement.as_ref())?;
+        local.replica.receipts.expect_copies(records, statement.as_ref())?;
         transfer::records(records, |&Copied { partition, key, version, value, is_set: is_structured }| {
             let is_wanted = self.scan.partitions().contains(partition) && local.states.is_syncing(partition);
             if fits

@@ -101,7 +101,7 @@ impl AntiEntropy {
                     turn.now < item.due && item.is_served && partner.summaries.answered_at < item.verified_at
                 });
                 partner.summaries.answered_at = turn.now;
-                if is_next && local.replica.is_large(turn.view) {
+                if is_next && local.replica.journal.is_large(turn.view) {
                     partner.schedule_all(turn.now + COMPARE_EVERY);
                 }
             }
@@ -130,7 +130,7 @@ impl Partner {
             (item.wiped_at, item.has_wiped_values) = (since.wiped_at, false);
         }
         turn.outbox.count_many(Metric::Compares, self.items.len() as u64);
-        let takes_turns = local.replica.is_large(turn.view) && self.summaries.answered_at < asked_at;
+        let takes_turns = local.replica.journal.is_large(turn.view) && self.summaries.answered_at < asked_at;
         self.schedule_all(turn.now + COMPARE_EVERY * if takes_turns { 2 } else { 1 });
     }
 }

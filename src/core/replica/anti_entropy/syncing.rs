@@ -67,7 +67,7 @@ impl State {
             if let Some(wiped_at) =
                 wiped_at.filter(|at| local.states.in_sync_until(&local.clock).as_nanos() <= *at)
             {
-                if local.replica.wiped_at() < wiped_at && local.replica.is_behind() {
+                if local.replica.wiped_at() < wiped_at && local.replica.journal.is_behind() {
                     continue;
                 }
                 // All other replicas were wiped while this node was absent, so it would have been wiped too.

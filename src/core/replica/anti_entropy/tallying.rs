@@ -123,7 +123,7 @@ impl State {
     pub(super) fn seal(&mut self, local: &Local, turn: &Turn<'_>) {
         let due = Checkpoint::before((local.clock.latest(turn.now) - IN_FLIGHT_MAX / 2).as_nanos());
         if self.sealed < due && local.states.condition().has_joined() {
-            (self.sealed, self.needed) = local.replica.seal(due);
+            (self.sealed, self.needed) = local.replica.receipts.seal(due);
             self.follow_older_members(local, turn, due);
         }
     }
@@ -142,7 +142,7 @@ impl State {
             if !is_older {
                 continue;
             }
-            local.replica.note_untracked(sealed.plus(2));
+            local.replica.receipts.note_untracked(sealed.plus(2));
             for &partition in self.owned.iter().filter(|_| compares) {
                 partner.retry_compare(partition, interval);
             }
@@ -220,7 +220,7 @@ impl Partner {
     fn new_leftovers(&mut self, local: &Local, owned: &VecSet<u16>, sealed: Checkpoint) -> PartitionSet {
         let is_due = self.tallying.next_pull <= sealed;
         let has_changed = |(partition, item): (&u16, &mut Item)| {
-            let tally = local.replica.tally(*partition, sealed).1.filter(|tally| *tally != 0)?;
+            let tally = local.replica.receipts.tally(*partition, sealed).1.filter(|tally| *tally != 0)?;
             let was_replica = item.tallied.basis.take().is_some();
             item.tallied.next = Next::Statement;
             (std::mem::replace(&mut item.tallied.offered, tally) != tally && !was_replica)
@@ -233,7 +233,7 @@ impl Partner {
     fn on_sum(&mut self, local: &Local, partitions: &PartitionSet, checkpoint: Checkpoint, sum: u64) {
         let (mut expected, mut matches) = (Some(0_u64), Vec::new());
         for partition in partitions.iter() {
-            let (own, tally) = local.replica.tally(partition, checkpoint);
+            let (own, tally) = local.replica.receipts.tally(partition, checkpoint);
             let basis =
                 self.items.get(&partition).and_then(|item| item.tallied.basis).filter(|it| it.own == own);
             expected =
@@ -252,7 +252,7 @@ impl Partner {
             }
         }
         if is_equal {
-            local.replica.take_receipts(&matches, checkpoint, None, &|_| false);
+            local.replica.receipts.take_receipts(&matches, checkpoint, None, &|_| false);
         }
     }
 
@@ -266,7 +266,7 @@ impl Partner {
             else {
                 continue;
             };
-            let (own, tally) = local.replica.tally(partition, checkpoint);
+            let (own, tally) = local.replica.receipts.tally(partition, checkpoint);
             let has_same_writes = their_tally.zip(tally).is_some_and(|(their_tally, tally)| {
                 let difference = their_tally.wrapping_sub(tally);
                 // Equal tallies alone prove nothing: one may count a value's first write, and the other its reload.
@@ -281,7 +281,7 @@ impl Partner {
                 differing.push(partition);
             }
         }
-        local.replica.take_receipts(&matches, checkpoint, Some(statement), &|_| false);
+        local.replica.receipts.take_receipts(&matches, checkpoint, Some(statement), &|_| false);
         differing
     }
 }
@@ -357,7 +357,7 @@ impl AntiEntropy {
         let (taken, missing): (Vec<_>, Vec<_>) = shared
             .map(|(it, item)| (*it, item.tallied.until))
             .partition(|(_, until)| Checkpoint::ZERO < *until);
-        Some((self.local.replica.estimate_cover(&taken)?, missing.is_empty()))
+        Some((self.local.replica.receipts.estimate_cover(&taken)?, missing.is_empty()))
     }
 }
 
@@ -368,12 +368,12 @@ impl Local {
             (partitions.iter().count() <= PARTITIONS_PER_STATEMENT).then_some(())?;
             return Some(Step::Statement {
                 serial,
-                statement: self.replica.statement(partitions, Purpose::Compare)?,
+                statement: self.replica.receipts.statement(partitions, Purpose::Compare)?,
             });
         }
         let add = |sum: u64, partition: u16| {
             let (copy, tally) =
-                (partition < partition_count).then(|| self.replica.tally(partition, sealed))?;
+                (partition < partition_count).then(|| self.replica.receipts.tally(partition, sealed))?;
             Some(sum.wrapping_add(tally?).wrapping_add(copy.0))
         };
         // Without a sum the asker needs statements, which it requests after a sum that differs.

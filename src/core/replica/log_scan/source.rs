@@ -38,7 +38,7 @@ impl Source<'_> {
         };
         let start = out.len();
         let mut answer = Answer::new(out);
-        let head = match (request, self.replica.log()) {
+        let head = match (request, self.replica.journal.log()) {
             (Request::Offer(offer), log) => {
                 encode(&log.and_then(|log| self.plan(log, &offer)).unwrap_or_default(), Vec::new())
             }
@@ -92,7 +92,7 @@ impl Source<'_> {
         let segment = log.unpinned_segment(from.segment)?;
         let (range, mut reader) = (segment.range(), PinnedReader::new(&segment, read));
         let mut at = from.entry.max(range.start);
-        let mut entries_left = self.replica.limits().entries_per_page;
+        let mut entries_left = self.replica.journal.limits().entries_per_page;
         while at < range.end {
             let (entry, next) = reader.entry(at)?;
             if let Some(record) = entry.and_then(|entry| self.current(&page.partitions, entry)) {

@@ -6,9 +6,8 @@
 //! Invariant: a copy notes a load before it stores a value from a copy that knows of the load, or takes a receipt for that copy.
 
 use super::statement::encode;
-use super::{Book, Statement};
+use super::{Book, Receipts, Statement};
 use crate::log::Entry;
-use crate::replica::Replica;
 use crate::storage::tally::Checkpoint;
 use serde::{Deserialize, Serialize};
 use violet_client::Key;
@@ -119,7 +118,7 @@ impl Book {
     }
 }
 
-impl Replica {
+impl Receipts {
     /// Notes that a value of this version time is loaded at the cluster time `now`, also if this node turns out to have it already.
     pub(in crate::replica) fn expect_load(&self, partition: u16, key: &Key, time: u64, now: u64) {
         let Some(mut book) = self.book().filter(|book| book.partitions().contains(&partition)) else {
@@ -176,7 +175,7 @@ impl Replica {
         let loads = partitions.map(|partition| (partition, book.loads[usize::from(partition)]));
         let loads: Vec<_> = loads.filter(|(_, loads)| *loads != Loads::NONE).collect();
         for chunk in loads.chunks(PARTITIONS_PER_ENTRY) {
-            self.note(&Entry::Receipts { note: &encode(&chunk, PREFIX.to_vec()) });
+            self.journal.note(&Entry::Receipts { note: &encode(&chunk, PREFIX.to_vec()) });
         }
     }
 
@@ -194,7 +193,7 @@ impl Replica {
     /// Without the offset, a member that has pruned the original would go on taking receipts by tally.
     pub(super) fn tally_with_loads(&self, book: &Book, partition: u16, at: Checkpoint) -> Option<u64> {
         let (tally, loads) = (self.engine.tally(partition).at(at)?, book.loads[usize::from(partition)]);
-        if loads.oldest == Checkpoint::MAX || inject!(self, equal_tallies_prove_receipts) {
+        if loads.oldest == Checkpoint::MAX || inject!(self.journal, equal_tallies_prove_receipts) {
             return Some(tally);
         }
         Some(tally.wrapping_add(xxh3_64_with_seed(

@@ -6,9 +6,8 @@
 use super::lineage::Lineage;
 use super::loads::Loads;
 use super::table::Table;
-use super::{Book, CopyId};
+use super::{Book, CopyId, Receipts};
 use crate::peer::PartitionSet;
-use crate::replica::Replica;
 use crate::storage::tally::Checkpoint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -151,7 +150,7 @@ impl Book {
     }
 }
 
-impl Replica {
+impl Receipts {
     /// A statement without lineages; `None` if a partition does not exist.
     pub(in crate::replica) fn statement(&self, set: &PartitionSet, purpose: Purpose) -> Option<Statement> {
         let (mut book, partitions) = (self.book()?, set.iter().collect::<Vec<_>>());

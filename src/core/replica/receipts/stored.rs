@@ -7,10 +7,9 @@ use super::lineage::Lineage;
 use super::loads::Loads;
 use super::statement::encode;
 use super::table::{Receipt, Table};
-use super::{Book, CopyId};
+use super::{Book, CopyId, Receipts};
 use crate::log::Entry;
 use crate::peer::PartitionSet;
-use crate::replica::Replica;
 use crate::storage::tally::Checkpoint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,7 +50,7 @@ pub fn salvage_note() -> Vec<u8> {
 /// follows a note, but treats an unknown note as damage.
 const ANNEX_PREFIX: [u8; 3] = [3, 0, 1];
 
-/// The bytes that [`Replica::log_annex`] has put into an entry, with the entry's padding.
+/// The bytes that [`Receipts::log_annex`] has put into an entry, with the entry's padding.
 #[must_use]
 pub fn annex_of<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
     let Entry::Receipts { note } = *entry else { return None };
@@ -147,14 +146,16 @@ fn log_prefix(copy: CopyId, page: u64) -> (CopyId, Checkpoint) {
     (CopyId(id), Checkpoint((page % PAGES_PER_ID) as u32))
 }
 
-impl Replica {
+impl Receipts {
     /// Restores receipts and lineages after a replay. The tuple holds the log's latest time, its number of entries and
-    /// the page of its last record. The receipts of a log that has lost entries are discarded.
+    /// the page of its last record. The receipts of a log that has lost entries are discarded. `purged_until` is the
+    /// replica's, after the replay.
     pub fn restore_receipts(
         &self,
         mut replayed: ReplayedReceipts,
         (latest, entries, page): (u64, usize, u64),
         is_salvaged: bool,
+        purged_until: u64,
     ) {
         let is_salvaged = is_salvaged || replayed.is_copy;
         let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
@@ -196,9 +197,9 @@ impl Replica {
             });
         }
         // A replay that is short of memory drops expired items by the local clock, which may be wrong.
-        let has_lost_values = is_salvaged || 0 < self.purged_until();
-        if !has_lost_values || inject!(self, losses_keep_receipts) {
-            let held: PartitionSet = self.partitions_held().into_iter().collect();
+        let has_lost_values = is_salvaged || 0 < purged_until;
+        if !has_lost_values || inject!(self.journal, losses_keep_receipts) {
+            let held: PartitionSet = self.engine.partitions_held().into_iter().collect();
             own.0.push(Receipt {
                 copy: directory,
                 until: end,
@@ -233,7 +234,7 @@ impl Replica {
     /// Logs the sealed checkpoint if it covers more than the last one did.
     pub(super) fn log_seal(&self, book: &mut Book) {
         match book.logged {
-            _ if !self.admits_bookkeeping() => {}
+            _ if !self.journal.admits_bookkeeping() => {}
             None => self.log_book(book),
             Some(logged) if logged < book.needed.min(book.sealed) => {
                 book.logged = Some(book.sealed);
@@ -244,10 +245,10 @@ impl Replica {
     }
 
     pub(super) fn log_lineages(&self, book: &mut Book, partitions: &[u16]) {
-        if partitions.is_empty() || !self.keeps_data() {
+        if partitions.is_empty() || !self.journal.keeps_data() {
             return;
         }
-        if book.logged.is_none() && self.admits_bookkeeping() {
+        if book.logged.is_none() && self.journal.admits_bookkeeping() {
             return self.log_book(book);
         }
         for groups in book.group_lineages(partitions.iter().map(|it| (*it, *it))).chunks(LINEAGES_PER_NOTE) {
@@ -257,7 +258,7 @@ impl Replica {
 
     /// Logs a note that adds proof. If the log is crowded, the whole state is logged later.
     pub(super) fn log_if_room(&self, book: &mut Book, note: &Note) {
-        book.logged.take_if(|_| !self.admits_bookkeeping());
+        book.logged.take_if(|_| !self.journal.admits_bookkeeping());
         if book.logged.is_some() {
             self.log_note(note);
         }
@@ -265,14 +266,14 @@ impl Replica {
 
     /// Logs state that all earlier releases skip.
     pub(crate) fn log_annex(&self, state: &impl Serialize) {
-        if self.keeps_data() {
-            self.note(&Entry::Receipts { note: &encode(state, ANNEX_PREFIX.to_vec()) });
+        if self.journal.keeps_data() {
+            self.journal.note(&Entry::Receipts { note: &encode(state, ANNEX_PREFIX.to_vec()) });
         }
     }
 
     pub(super) fn log_note(&self, note: &Note) {
-        if self.keeps_data() {
-            self.note(&Entry::Receipts { note: &encode(note, Vec::new()) });
+        if self.journal.keeps_data() {
+            self.journal.note(&Entry::Receipts { note: &encode(note, Vec::new()) });
         }
     }
 }

@@ -8,9 +8,7 @@ use crate::replica::{listing, reconcile};
 
 /// A replica whose keys are all in partition 0.
 pub(in crate::replica) fn replica(seed: u64) -> Replica {
-    let mut replica = replica_with(8, false);
-    replica.receipts = Receipts::new(64, seed);
-    replica
+    replica_with(8, false).with_receipts(64, seed)
 }
 
 /// Stores a key whose version just follows a checkpoint.
@@ -116,7 +114,7 @@ fn a_deleted_value_is_copied_back_only_if_it_was_loaded_again() {
 }
 
 fn replay_book(replica: &Replica, replayed: &mut ReplayedReceipts) {
-    let book = replica.book().unwrap();
+    let book = replica.receipts.book().unwrap();
     for note in [
         Note::All { partitions: 64, table: book.table.clone() },
         Note::Lineages(book.group_lineages([(0, 0)].into_iter())),
@@ -179,7 +177,7 @@ fn a_salvaged_log_may_have_lost_the_note_of_a_load() {
 #[test]
 fn a_statement_omits_the_lineages_that_do_not_fit() {
     let mut source = replica(1);
-    source.receipts = Receipts::new(16_384, 1);
+    source = source.with_receipts(16_384, 1);
     for partition in 0..16_384 {
         let oldest = Checkpoint(partition.into());
         source.book().unwrap().change(partition, |it| it.note_late(Checkpoint(1 << 30), oldest, None));
@@ -204,8 +202,8 @@ fn a_replay_that_drops_items_by_its_own_clock_vouches_for_nothing() {
         if drops {
             replica.drop_replayed_expired(crate::time::Instant::FAR);
         }
-        replica.restore_receipts(ReplayedReceipts::default(), (2, 2, 1), false);
-        replica.receipted().contains(0)
+        replica.receipts.restore_receipts(ReplayedReceipts::default(), (2, 2, 1), false);
+        replica.receipts.receipted().contains(0)
     });
     assert_eq!(vouches, [true, false]);
 }

@@ -232,6 +232,7 @@ impl StoredDirectory {
         {
             local
                 .replica
+                .skip_marks
                 .mark_sole(now, Period { from: assumed.times.until + 1, until: self.until.as_nanos() });
         }
     }

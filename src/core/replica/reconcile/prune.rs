@@ -156,11 +156,11 @@ impl Prune {
                 continue;
             };
             if self.in_flight.is_none()
-                && (voucher.uncovered.is_empty() || local.replica.admits_discards())
+                && (voucher.uncovered.is_empty() || local.replica.journal.admits_discards())
                 && (!self.is_retrying || local.link.may_ask(turn, index, Topic::Transfer))
             {
                 let request = if voucher.uncovered.is_empty() {
-                    voucher.lister.request(local.replica.limits().ranges_per_request)
+                    voucher.lister.request(local.replica.journal.limits().ranges_per_request)
                 } else {
                     voucher.uncovered.request()
                 };
@@ -217,11 +217,11 @@ impl Prune {
     /// Scans the listed partitions, and prunes the unlisted values or queues them for a lookup. Returns whether the
     /// next request is due.
     fn drop_unlisted(&mut self, local: &Local, outbox: &mut Outbox) -> bool {
-        let (replica, mut budget) = (&local.replica, local.replica.limits().discards_per_tick);
+        let (replica, mut budget) = (&local.replica, local.replica.journal.limits().discards_per_tick);
         while let Some((listing, voucher)) = self.listings.last().zip(self.vouchers.last_mut())
             && !voucher.uncovered.fills_request()
         {
-            if budget == 0 || !replica.admits_discards() {
+            if budget == 0 || !replica.journal.admits_discards() {
                 return false;
             }
             let (partition, mut unlisted) = (listing.partition, Vec::new());
@@ -276,9 +276,9 @@ fn times_held(local: &Local, listing: &Listing, assumed: &Assumed) -> Option<(Pe
     let (replica, none) = (&local.replica, Period::default());
     let before = |time: u64| Period { from: 0, until: time.saturating_sub(1) };
     Some(match &listing.statement {
-        Some(statement) => (before(replica.covered_by(listing.partition, statement)?.time()), none),
+        Some(statement) => (before(replica.receipts.covered_by(listing.partition, statement)?.time()), none),
         None => {
-            let end = replica.unchanged_since(listing.partition, assumed.times.until + 1);
+            let end = replica.receipts.unchanged_since(listing.partition, assumed.times.until + 1);
             (Period { from: assumed.times.from, ..before(end) }, assumed.except)
         }
     })

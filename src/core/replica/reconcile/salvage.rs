@@ -107,7 +107,7 @@ impl DirectoryCheck {
     pub(super) fn follow_salvage(&mut self, local: &Local) {
         if self.salvage.take_if(|_| local.states.condition().has_been_in_sync()).is_some() {
             local.replica.completeness.set_salvaged(false);
-            local.replica.local_log().inspect(|log| log.note_repaired());
+            local.replica.journal.local_log().inspect(|log| log.note_repaired());
         }
     }
 

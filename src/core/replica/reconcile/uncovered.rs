@@ -57,7 +57,7 @@ impl Uncovered {
             let is_replaced =
                 version.time < answer.time && (answer.is_tombstone || !local.states.is_current(partition));
             let was_deleted = version.time < answer.retained.time
-                && !local.replica.may_have_loaded_since(partition, &key, answer.retained.at);
+                && !local.replica.receipts.may_have_loaded_since(partition, &key, answer.retained.at);
             if is_replaced || was_deleted {
                 local.replica.prune_record(partition, &key, version);
                 local.replica.hints.roll_back(&key, version);

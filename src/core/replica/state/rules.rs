@@ -144,7 +144,7 @@ impl Rules {
         clock: Arc<HybridClock>,
         await_for: Duration,
     ) -> Self {
-        let await_for = if replica.keeps_data() { await_for } else { Duration::ZERO };
+        let await_for = if replica.journal.keeps_data() { await_for } else { Duration::ZERO };
         Self { states, replica, clock, await_for }
     }
 
@@ -267,7 +267,7 @@ impl Rules {
         };
         1 < members.len()
             && !inject!(self.replica, absent_keys_get_no_tombstone)
-            && !self.replica.is_disk_full()
+            && !self.replica.journal.is_disk_full()
             && !is_memory_short
             && (!self.replica.has_many_tombstones() || members.iter().any(may_have_diverged))
     }

@@ -4,6 +4,7 @@ use super::*;
 use crate::ids::{Form, Version};
 use crate::peer::bulk::FRAME_BYTES_MAX;
 use crate::peer::transfer::Answer;
+use crate::replica::journal::Journal;
 use crate::replica::{hint::Hints, listing, witness::Witnesses};
 use crate::storage::{Budget, chunks::Chunks, ram::Ram};
 use std::sync::Arc;
@@ -15,8 +16,12 @@ const PAYLOAD_BYTES: usize = 32 + 30;
 fn replica(memory_mib: usize, keys: usize) -> Replica {
     let budget = Arc::new(Budget::new(memory_mib << 20));
     let engine = Ram::new(Chunks::new(Arc::clone(&budget), 0, false), keys as u64, None);
-    let replica =
-        Replica::new(Box::new(engine), Hints::new(Arc::clone(&budget), 0), Witnesses::new(budget, 1), None);
+    let replica = Replica::new(
+        Arc::new(engine),
+        Journal::new(None, None),
+        Hints::new(Arc::clone(&budget), 0),
+        Witnesses::new(budget, 1),
+    );
     let all = (0..).map(|number| Key::parse(format!("{number:032}").as_bytes()).unwrap());
     for key in all.filter(|key| leaf_of(key) == 0).take(keys) {
         let (version, value) = (Version { time: 1, writer: 1 }, Some(Value { bytes: &[7; 30], version: 0 }));

@@ -29,10 +29,10 @@ impl Shared {
     /// The verdict for a write that goes to this node and to `others`.
     #[inline]
     pub(super) fn admission(&self, turn: &Turn<'_>, others: impl IntoIterator<Item = u16>) -> Verdict {
-        if self.replica.is_read_only() {
+        if self.replica.journal.is_read_only() {
             return Verdict::RefuseAll;
         }
-        if self.replica.is_behind() {
+        if self.replica.journal.is_behind() {
             return Verdict::Shed;
         }
         let mut is_short = self.replica.is_short();

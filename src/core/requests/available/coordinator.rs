@@ -170,7 +170,7 @@ impl Coordinator {
 
     /// WIPEOUT: erases this node's data, at most once per request.
     pub(super) fn wipe(&self, turn: &mut Turn<'_>, client: &Client, request: RequestKey) {
-        if self.shared.replica.is_read_only() {
+        if self.shared.replica.journal.is_read_only() {
             // The data would be back after a restart.
             turn.outbox.count(Metric::RefusedReadOnly);
             return self.shared.answer_status(turn, client, Status::OutOfSpace);
@@ -189,7 +189,7 @@ impl Coordinator {
         // Clients wipe all nodes together, so earlier out-of-space refusals are obsolete.
         turn.view.members().iter().for_each(|member| member.peer.forget_refused_space());
         self.reply_cache.record_or_count(turn, request, Progress::Done(Status::Success));
-        self.shared.replica.note_done(
+        self.shared.replica.journal.note_done(
             self.shared.clock.latest(turn.now),
             request,
             Status::Success.code(Format::Protobuf),

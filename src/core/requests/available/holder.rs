@@ -196,7 +196,7 @@ impl Holder {
         }
         self.shared.replica.witnesses.release(&write.key, write.request);
         let claim = Claim::Hint { key: write.key, version: write.version };
-        if let Some(claim) = self.shared.replica.claim(turn.view.member(from).id, claim) {
+        if let Some(claim) = self.shared.replica.journal.claim(turn.view.member(from).id, claim) {
             self.shared.send(turn, from, &claim.message());
         }
     }
@@ -216,7 +216,12 @@ impl Holder {
         let replica = &self.shared.replica;
         if let Some(to) = turn.view.index_of(recipient).filter(has_room)
             && let due = turn.retry_at(turn.now, HINT_TIME, [recipient])
-            && replica.hints.try_send(recipient, write, (turn.now, due), replica.limits().hints_in_flight)
+            && replica.hints.try_send(
+                recipient,
+                write,
+                (turn.now, due),
+                replica.journal.limits().hints_in_flight,
+            )
         {
             self.shared.send(turn, to, &Message::Hint { write: *write });
         }

@@ -30,7 +30,7 @@ impl Shared {
         let is_stored_here = |op: &&Op<'_>| {
             op.client.mutates && turn.view.replicas_of(op.partition).first() == Some(&turn.view.me())
         };
-        let _reservation = self.replica.reserve_log(|| ops.iter().filter(is_stored_here).count());
+        let _reservation = self.replica.journal.reserve_log(|| ops.iter().filter(is_stored_here).count());
         for (index, op) in ops.iter().enumerate() {
             if index % STAGE_REQUESTS == 0 {
                 self.prefetch_stage(turn, &ops[index..]);

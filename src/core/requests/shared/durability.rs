@@ -43,14 +43,14 @@ impl Shared {
     /// The end of the log in sync mode, otherwise 0.
     #[inline]
     pub(crate) fn log_end(&self) -> u64 {
-        self.replica.commit_queue().map_or(0, |queue| queue.end())
+        self.replica.journal.commit_queue().map_or(0, |queue| queue.end())
     }
 
     /// The log offset that must be fsynced for the handler's results so far. A batch keeps it if a later handler sends
     /// the reply.
     #[inline]
     pub(crate) fn required(&self, turn: &Turn<'_>) -> u64 {
-        self.replica.commit_queue().map_or(0, |queue| queue.required(turn.outbox))
+        self.replica.journal.commit_queue().map_or(0, |queue| queue.required(turn.outbox))
     }
 
     #[cold]
@@ -152,7 +152,7 @@ impl Shared {
 
     #[cold]
     fn require_key(&self, turn: &Turn<'_>, key: &Key) {
-        if let Some(queue) = self.replica.commit_queue() {
+        if let Some(queue) = self.replica.journal.commit_queue() {
             queue.require_key(turn.outbox, key);
         }
     }

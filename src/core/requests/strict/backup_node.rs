@@ -69,7 +69,7 @@ impl BackupNode {
     }
 
     pub(super) fn segment_bytes(&self, cloud: &RamCloud) -> usize {
-        cloud.buffers.segment_bytes.min(self.shared.replica.limits().segment_bytes_max)
+        cloud.buffers.segment_bytes.min(self.shared.replica.journal.limits().segment_bytes_max)
     }
 
     pub(super) fn on_append(&self, turn: &mut Turn<'_>, from: Id, append: &Append, chunk: &[u8]) {

@@ -45,7 +45,7 @@ impl SpaceMonitor {
     pub(super) fn pressure(&self, now: Instant) -> Pressure {
         let is_short = self.shared.replica.is_short_of_memory();
         self.space.is_short.store(is_short, Relaxed);
-        if !is_short && !self.shared.replica.is_disk_full() {
+        if !is_short && !self.shared.replica.journal.is_disk_full() {
             self.space.overdrawn_bytes.store(0, Relaxed);
         }
         let overloaded_until =
@@ -93,6 +93,6 @@ impl SpaceMonitor {
         if !is_full {
             let _ = self.space.full_at_bytes.compare_exchange(full_at, 0, Relaxed, Relaxed);
         }
-        is_full || replica.is_disk_full()
+        is_full || replica.journal.is_disk_full()
     }
 }

@@ -186,10 +186,10 @@ fn write_keys(
     for key in keys.take(if is_own.contains(&true) { count } else { 0 }) {
         let write = Write { key, version, value, form: Form::Plain, request: RequestKey(0) };
         let until = world.now + RECOVERY_MAX;
-        while node.replica().is_behind() && world.now < until {
+        while node.replica().journal.is_behind() && world.now < until {
             world.run_for(STEP);
         }
-        if node.replica().is_behind()
+        if node.replica().journal.is_behind()
             || node.replica().apply(view.partition_of(key.as_bytes()), &write, false, false).0
                 != WriteOutcome::Applied
         {

@@ -247,8 +247,9 @@ fn groups_skip_a_down_replica_and_leave_its_hints() {
             [Metric::GroupedRequests, Metric::HintsKept]
                 .map(|it| living.iter().map(|node| cluster.count(*node, it)).sum::<u64>())
         };
-        let marked_until =
-            |cluster: &Cluster| cluster.node(0).replica().with_unreplicated(|it| it.skipping.until);
+        let marked_until = |cluster: &Cluster| {
+            cluster.node(0).replica().skip_marks.with_unreplicated(|it| it.skipping.until)
+        };
         let (before, marked_before) = (totals(&cluster), marked_until(&cluster));
         assert_eq!(cluster.run_batch(puts(200, &keys, 10)), [Status::Success; 64]);
         let (after, hosts) = (totals(&cluster), &cluster.0.hosts);

@@ -106,7 +106,7 @@ impl Host {
             keeper.plane.on_done(local, task, outcome);
         }
         keeper.plane.release(&mut process.outbox, usize::MAX);
-        if let Some(log) = process.node.replica().local_log() {
+        if let Some(log) = process.node.replica().journal.local_log() {
             keeper.scrub.step(local, &self.disk, log, self.plan.config.scrub_mib_per_s);
         }
         let read = &mut |slot, at, bytes: &mut [u8]| self.disk.read_at(slot, at, bytes);

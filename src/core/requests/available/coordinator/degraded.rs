@@ -54,7 +54,7 @@ impl Coordinator {
         write: &Write<'_>,
     ) {
         self.keep_uncovered_hints(turn, partition, write, degraded.holders.as_slice());
-        if kind == Kind::Put && self.shared.replica.keeps_data() {
+        if kind == Kind::Put && self.shared.replica.journal.keeps_data() {
             self.mark_skip(turn, write.version, degraded.others.is_empty());
         }
     }

@@ -72,7 +72,11 @@ impl GroupReplies {
         replicas: InlineVec<u16>,
     ) {
         let OutcomeEntry { status, session, request } = outcome;
-        shared.replica.note_done(shared.clock.latest(turn.now), request, status.code(Format::Protobuf));
+        shared.replica.journal.note_done(
+            shared.clock.latest(turn.now),
+            request,
+            status.code(Format::Protobuf),
+        );
         shared.require_log(turn);
         let (current, older): (InlineVec<_>, InlineVec<_>) = replicas
             .into_iter()

@@ -57,7 +57,7 @@ impl Coordinator {
         if is_absent && let Some(plan) = self.plan_tombstone(turn, holders, held, op) {
             return plan;
         }
-        if self.shared.replica.is_read_only() {
+        if self.shared.replica.journal.is_read_only() {
             turn.outbox.count(Metric::RefusedReadOnly);
             return Plan::Refuse;
         }

@@ -428,7 +428,7 @@ impl Coordinator {
     /// Caches the outcome and acknowledges the write.
     pub(super) fn finish(&self, turn: &mut Turn<'_>, op: &WriteOp, committed: Committed) {
         let status = committed.status();
-        if op.kind == Kind::Put && self.shared.replica.keeps_data() {
+        if op.kind == Kind::Put && self.shared.replica.journal.keeps_data() {
             self.mark_skipped_replicas(turn, op);
         }
         self.reply_cache.record_or_count(turn, op.request, Progress::Done(status));
@@ -439,7 +439,7 @@ impl Coordinator {
         self.trace_reply(turn, op, turn.now, "answered by its coordinator, which wrote to all replicas");
         if status != Status::Success || op.kind.polls_holders() {
             // No logged write carries this request, so log its outcome separately.
-            self.shared.replica.note_done(
+            self.shared.replica.journal.note_done(
                 self.shared.clock.latest(turn.now),
                 op.request,
                 status.code(Format::Protobuf),
@@ -468,7 +468,7 @@ impl Coordinator {
         let time = self.shared.clock.latest(turn.now);
         // A refresh in a cache has a much older version, and adds no data.
         let version = version.time.max((time - self.shared.settings.reply_window).as_nanos());
-        let offset = self.shared.replica.mark_skip(turn.now, version, time.as_nanos(), is_sole);
+        let offset = self.shared.replica.skip_marks.mark_skip(turn.now, version, time.as_nanos(), is_sole);
         turn.outbox.require(offset);
     }
 

@@ -66,7 +66,7 @@ impl FrontEnd {
                 && !shared.has_costly_ack(turn.now, peer)
                 && shared.link.speaks(peer, FLOW_CONTROL_SINCE)
         };
-        shared.replica.is_large(turn.view)
+        shared.replica.journal.is_large(turn.view)
             && op.role == ReadRole::Answer
             && !op.quorum
             && !token.is_multiple_of(EXPLORE_ONE_IN)

@@ -16,7 +16,7 @@ impl Holder {
     /// Whether the caller must drop this write. If so, it has been counted and its partition is fenced.
     #[inline]
     pub(crate) fn sheds(&self, turn: &mut Turn<'_>, write: &Write<'_>) -> bool {
-        self.shared.replica.is_saturated() && self.shed_if_new(turn, write)
+        self.shared.replica.journal.is_saturated() && self.shed_if_new(turn, write)
     }
 
     #[cold]

@@ -56,7 +56,7 @@ impl Holder {
             return;
         }
         // Log it: a retry may arrive after this node restarts, while the coordinator is down.
-        self.shared.replica.note_done(
+        self.shared.replica.journal.note_done(
             self.shared.clock.latest(turn.now),
             request.key,
             status.code(Format::Protobuf),

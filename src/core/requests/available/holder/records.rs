@@ -135,7 +135,7 @@ impl Holder {
         let (replica, partition) = (&self.shared.replica, Shared::partition_of(turn, &record.key));
         let held = replica.meta(partition, &record.key).map(|meta| meta.version);
         self.shared.clock.observe(record.version.time);
-        if record.version <= held.unwrap_or_default() || replica.is_saturated() {
+        if record.version <= held.unwrap_or_default() || replica.journal.is_saturated() {
             return true;
         }
         // A new key must leave the reserve to overwrites and deletes.

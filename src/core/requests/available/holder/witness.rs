@@ -94,7 +94,7 @@ impl Holder {
             return false;
         }
         // A witness promises to store the write, which it cannot do while its disk is behind.
-        if self.shared.replica.is_behind()
+        if self.shared.replica.journal.is_behind()
             || !self.shared.replica.reserve_memory(
                 partition,
                 &write.key,

@@ -1,16 +1,42 @@
 //! The replica's access to its logs: metadata entries, backpressure and handoff acknowledgements. All of it works without a log.
 
-use super::Replica;
-use super::claims::Claim;
+use super::claims::{Claim, Claims};
 use super::commit_queue::CommitQueue;
 use crate::ids::{MemberId, RequestKey};
+use crate::inject::Bugs;
+use crate::limits::Limits;
 use crate::log::{Entry, Log, LogState, Reservation};
 use crate::outbox::Outbox;
-use crate::storage::Cursor;
 use crate::time::Instant;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
-impl Replica {
+/// A node's logs, and what waits for their fsyncs. It calls nothing else of the replica.
+#[derive(Debug)]
+pub struct Journal {
+    /// The log of the records, and that of all other state. They differ only with `backups`.
+    log: Option<Arc<Log>>,
+    local_log: Option<Arc<Log>>,
+    claims: Claims,
+    commit_queue: Option<CommitQueue>,
+    limits: OnceLock<Limits>,
+    /// The injected bugs.
+    pub bugs: OnceLock<Bugs>,
+}
+
+impl Journal {
+    /// A journal with a log for the records, and one for all other state.
+    #[must_use]
+    pub fn new(log: Option<Arc<Log>>, local_log: Option<Arc<Log>>) -> Self {
+        Self {
+            commit_queue: log.as_ref().and_then(CommitQueue::of),
+            claims: Claims::new(log.clone()),
+            log,
+            local_log,
+            limits: OnceLock::new(),
+            bugs: OnceLock::new(),
+        }
+    }
+
     /// Whether the log has room for the entries of a background sweep.
     pub(super) fn admits_gc(&self) -> bool {
         self.log.as_ref().is_none_or(|log| log.admits_gc())
@@ -40,23 +66,7 @@ impl Replica {
         self.log.as_ref().is_some_and(|log| log.is_full() || log.is_read_only())
     }
 
-    /// Whether transfers should bring no new keys, because the disk is full or they would fill it.
-    pub(super) fn declines_copies(&self) -> bool {
-        self.is_disk_full() || self.is_standing_by()
-    }
-
-    /// See [`Replica::note_standby`].
-    #[must_use]
-    pub fn is_standing_by(&self) -> bool {
-        self.is_standing_by.load(Ordering::Relaxed)
-    }
-
-    /// Records whether the node gives up its partitions for lack of disk space.
-    pub fn note_standby(&self, is_standing_by: bool) {
-        self.is_standing_by.store(is_standing_by, Ordering::Relaxed);
-    }
-
-    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Replica::take_durable_claim`].
+    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Journal::take_durable_claim`].
     pub fn claim(&self, to: MemberId, claim: Claim) -> Option<Claim> {
         if inject!(self, claims_do_not_wait) {
             Some(claim)
@@ -84,13 +94,6 @@ impl Replica {
     /// The log on this node's disk, if there is one.
     pub fn local_log(&self) -> Option<&Log> {
         self.local_log.as_deref()
-    }
-
-    /// About the bytes that the log entries of all records take.
-    #[must_use]
-    pub fn logged_bytes(&self) -> u64 {
-        let usage = self.usage();
-        (usage.payload_bytes + Entry::record_bytes(0, 0) * (usage.keys + usage.tombstones)) as u64
     }
 
     /// The log of the records, if there is one.
@@ -169,14 +172,6 @@ impl Replica {
         }
     }
 
-    /// Appends a metadata entry that concerns only one partition. Call it under that partition's lock.
-    #[inline]
-    pub(crate) fn note_for(&self, partition: u16, entry: &Entry<'_>) {
-        if let Some(log) = &self.local_log {
-            log.append_unchanged(self.engine.shard_of(partition), entry);
-        }
-    }
-
     /// Reserves space in the local log for a batch that changes about this many records.
     #[inline]
     pub(crate) fn reserve_log(&self, records: impl FnOnce() -> usize) -> Option<Reservation> {
@@ -189,12 +184,6 @@ impl Replica {
         self.local_log.as_ref().map_or(u64::MAX, |log| log.request_sync())
     }
 
-    /// Compacts one page of a partition; see [`compact`](crate::storage::Engine::compact).
-    #[must_use]
-    pub fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
-        self.engine.compact(partition, epoch, cursor)
-    }
-
     /// Runs a handler. With `durability=sync`, its replies then wait for the fsync that they depend on.
     #[inline(always)]
     pub(crate) fn with_output_commit(&self, outbox: &mut Outbox, handler: impl FnOnce(&mut Outbox)) {
@@ -202,5 +191,41 @@ impl Replica {
             None => handler(outbox),
             Some(queue) => queue.around(outbox, handler),
         }
+    }
+
+    /// See [`Log::is_full`].
+    #[inline]
+    pub(super) fn is_log_full(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.is_full())
+    }
+
+    /// The current batch sizes.
+    #[must_use]
+    pub fn limits(&self) -> &Limits {
+        self.limits.get().unwrap_or(&Limits::DEFAULT)
+    }
+
+    /// Whether the cluster exceeds `small_cluster_max`, so that most pairs of members rarely talk.
+    #[must_use]
+    pub fn is_large(&self, view: &crate::cluster::ClusterView) -> bool {
+        self.limits().small_cluster_max < view.size()
+    }
+
+    /// Replaces the default batch sizes; only the first call has an effect.
+    pub fn set_limits(&self, limits: Limits) {
+        self.limits.get_or_init(|| limits);
+    }
+
+    /// Logs the result of an increment or a decrement.
+    pub fn log_number(&self, partition: u16, request: RequestKey, time: u64, number: u64) {
+        if let Some(log) = &self.log {
+            log.append(&Entry::Number { partition, request, time, number });
+        }
+    }
+
+    /// The injected bugs; always empty outside tests.
+    #[inline]
+    pub(crate) fn injected(&self) -> Bugs {
+        if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
     }
 }
