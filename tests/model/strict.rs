@@ -12,10 +12,3 @@ pub mod link;
 pub mod logs;
 #[path = "../../src/core/requests/strict/paxos.rs"]
 pub mod paxos;
-
-/// What `chains.rs` needs of the server's module of this name.
-mod message {
-    pub fn to_bytes(value: &impl serde::Serialize) -> Vec<u8> {
-        postcard::to_extend(value, Vec::new()).expect("a vector takes any length")
-    }
-}

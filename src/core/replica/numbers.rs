@@ -11,7 +11,6 @@
 
 use super::Replica;
 use crate::ids::{Form, RequestKey};
-use crate::log::Entry;
 use crate::peer::Write;
 use crate::storage::Budget;
 use crate::sync::Mutex;

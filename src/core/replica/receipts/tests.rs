@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::ids::Version;
+use crate::replica::Replica;
 use crate::replica::transfer::{Pull, Step};
 use crate::replica::write::tests::{key, replica_with, set};
 use crate::replica::{listing, reconcile};
@@ -28,7 +29,8 @@ pub(in crate::replica) fn respond(source: &Replica, request: &[u8]) -> Vec<u8> {
     };
     let mut response = Vec::new();
     assert!(match Wrapped::decode(request) {
-        Some(wrapped) => source.answer_wrapped(&wrapped, &mut response, |out| answer(wrapped.request, out)),
+        Some(wrapped) =>
+            source.receipts.answer_wrapped(&wrapped, &mut response, |out| answer(wrapped.request, out)),
         None => answer(request, &mut response),
     });
     response
@@ -36,7 +38,7 @@ pub(in crate::replica) fn respond(source: &Replica, request: &[u8]) -> Vec<u8> {
 
 /// Pulls at a checkpoint, and calls `meanwhile` after each response.
 fn pull_while(target: &Replica, source: &Replica, at: u32, meanwhile: impl Fn()) {
-    source.seal(Checkpoint(at));
+    source.receipts.seal(Checkpoint(at));
     let (mut pull, request) = Pull::begin([(0, true)].into_iter(), true);
     let mut step = Step::Ask(pull.with_statements(&request));
     while let Step::Ask(request) = step {
@@ -52,8 +54,8 @@ pub(in crate::replica) fn pull(target: &Replica, source: &Replica, at: u32) {
 }
 
 fn covered(asker: &Replica, voucher: &Replica) -> Option<u32> {
-    let statement = voucher.statement(&[0].into_iter().collect(), Purpose::Vouch).unwrap();
-    asker.covered_by(0, &statement).map(|it| it.0)
+    let statement = voucher.receipts.statement(&[0].into_iter().collect(), Purpose::Vouch).unwrap();
+    asker.receipts.covered_by(0, &statement).map(|it| it.0)
 }
 
 #[test]
@@ -134,7 +136,7 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
         first.inspect(|entry| replayed.learn(entry));
         replay_book(before, &mut replayed);
         let after = replica(3);
-        after.restore_receipts(replayed, (0, 3, 1), is_salvaged);
+        after.receipts.restore_receipts(replayed, (0, 3, 1), is_salvaged, after.purged_until());
         after
     };
     let late = crate::log::Entry::LateValue { partition: 0, sealed: 100, after: 40 };
@@ -154,8 +156,8 @@ fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
         let (mut replayed, after) = (ReplayedReceipts::default(), replica(3));
         replay_book(before, &mut replayed);
         replayed.learn(&crate::log::Entry::Receipts { note: &salvage_note() });
-        after.restore_receipts(replayed, (0, 3, 1), false);
-        assert_eq!(after.book().unwrap().untracked_until, Checkpoint::ZERO);
+        after.receipts.restore_receipts(replayed, (0, 3, 1), false, after.purged_until());
+        assert_eq!(after.receipts.book().unwrap().untracked_until, Checkpoint::ZERO);
         after
     };
     assert_eq!((covered(&salvage(&asker), &voucher), covered(&asker, &salvage(&voucher))), (Some(100), None));
@@ -164,12 +166,12 @@ fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
 #[test]
 fn a_salvaged_log_may_have_lost_the_note_of_a_load() {
     let before = replica(1);
-    before.seal(Checkpoint(100));
+    before.receipts.seal(Checkpoint(100));
     let may_have_loaded = |(is_salvaged, since)| {
         let (mut replayed, after) = (ReplayedReceipts::default(), replica(2));
         replay_book(&before, &mut replayed);
-        after.restore_receipts(replayed, (0, 3, 1), is_salvaged);
-        after.may_have_loaded_since(0, &key(0), Checkpoint(since))
+        after.receipts.restore_receipts(replayed, (0, 3, 1), is_salvaged, after.purged_until());
+        after.receipts.may_have_loaded_since(0, &key(0), Checkpoint(since))
     };
     assert_eq!([(false, 90), (true, 90), (true, 110)].map(may_have_loaded), [false, true, false]);
 }
@@ -180,18 +182,25 @@ fn a_statement_omits_the_lineages_that_do_not_fit() {
     source = source.with_receipts(16_384, 1);
     for partition in 0..16_384 {
         let oldest = Checkpoint(partition.into());
-        source.book().unwrap().change(partition, |it| it.note_late(Checkpoint(1 << 30), oldest, None));
+        source
+            .receipts
+            .book()
+            .unwrap()
+            .change(partition, |it| it.note_late(Checkpoint(1 << 30), oldest, None));
     }
-    source.seal(Checkpoint(1 << 30));
-    for (loads, number) in source.book().unwrap().loads.iter_mut().zip(0..) {
+    source.receipts.seal(Checkpoint(1 << 30));
+    for (loads, number) in source.receipts.book().unwrap().loads.iter_mut().zip(0..) {
         *loads = Loads::from_words([u64::MAX - number, 1 << 30, 1 << 63, 1 << 63]);
     }
     let (wrapped, mut out) =
         (Wrapped { purpose: Purpose::Copy, partitions: (0..16_384).collect(), request: &[] }, Vec::new());
-    assert!(source.answer_wrapped(&wrapped, &mut out, |_| true) && out.len() <= STATEMENT_BYTES_MAX);
+    assert!(source.receipts.answer_wrapped(&wrapped, &mut out, |_| true) && out.len() <= STATEMENT_BYTES_MAX);
     let (statement, _) = Statement::take_from(&out).unwrap();
     assert!(statement.lineage(0).is_some() && statement.lineage(16_383).is_none());
-    assert!(!replica(2).answer_wrapped(&wrapped, &mut out, |_| true), "those partitions do not exist");
+    assert!(
+        !replica(2).receipts.answer_wrapped(&wrapped, &mut out, |_| true),
+        "those partitions do not exist"
+    );
 }
 
 #[test]
@@ -202,7 +211,12 @@ fn a_replay_that_drops_items_by_its_own_clock_vouches_for_nothing() {
         if drops {
             replica.drop_replayed_expired(crate::time::Instant::FAR);
         }
-        replica.receipts.restore_receipts(ReplayedReceipts::default(), (2, 2, 1), false);
+        replica.receipts.restore_receipts(
+            ReplayedReceipts::default(),
+            (2, 2, 1),
+            false,
+            replica.purged_until(),
+        );
         replica.receipts.receipted().contains(0)
     });
     assert_eq!(vouches, [true, false]);
@@ -214,26 +228,30 @@ fn a_copy_that_missed_a_delete_learns_of_the_reload_although_it_copies_nothing()
     store(&stale, 0, 10);
     pull(&voucher, &stale, 100);
     purge(&voucher, 0);
-    loaded.seal(Checkpoint(200));
-    loaded.expect_load(0, &key(0), Checkpoint(10).time(), Checkpoint(200).time());
+    loaded.receipts.seal(Checkpoint(200));
+    loaded.receipts.expect_load(0, &key(0), Checkpoint(10).time(), Checkpoint(200).time());
     store(&loaded, 0, 10);
     assert_eq!(covered(&stale, &voucher), Some(100));
     pull(&stale, &loaded, 201);
     assert_eq!(covered(&stale, &voucher), Some(10));
-    assert_eq!([201, 202].map(|at| stale.may_have_loaded_since(0, &key(0), Checkpoint(at))), [true, false]);
-    assert!(!stale.may_have_loaded_since(0, &key(1), Checkpoint(201)));
+    assert_eq!(
+        [201, 202].map(|at| stale.receipts.may_have_loaded_since(0, &key(0), Checkpoint(at))),
+        [true, false]
+    );
+    assert!(!stale.receipts.may_have_loaded_since(0, &key(1), Checkpoint(201)));
 }
 
 #[test]
 fn a_large_load_counts_for_every_key_and_a_later_small_one_only_for_its_own() {
     let loaded = replica(1);
     let load_and_count = |keys: usize, at| {
-        loaded.seal(Checkpoint(at));
-        (0..keys).for_each(|number| loaded.expect_load(0, &key(number), 1, Checkpoint(at).time()));
-        let is_loaded = |number: &usize| loaded.may_have_loaded_since(0, &key(*number), Checkpoint(at));
+        loaded.receipts.seal(Checkpoint(at));
+        (0..keys).for_each(|number| loaded.receipts.expect_load(0, &key(number), 1, Checkpoint(at).time()));
+        let is_loaded =
+            |number: &usize| loaded.receipts.may_have_loaded_since(0, &key(*number), Checkpoint(at));
         assert!((0..keys).all(|number| is_loaded(&number)));
         (0..100).filter(is_loaded).count()
     };
     assert_eq!([load_and_count(3, 100), load_and_count(40, 200), load_and_count(2, 300)], [3, 100, 2]);
-    assert!(loaded.may_have_loaded_since(0, &key(39), Checkpoint(200)));
+    assert!(loaded.receipts.may_have_loaded_since(0, &key(39), Checkpoint(200)));
 }

@@ -404,10 +404,12 @@ impl Chains {
             (self.epoch - chain.epoch, indexes(&chain.members), indexes(&chain.former), chain.needs_two)
         };
         let chains: Vec<PackedChain> = self.chains.iter().map(pack).collect();
-        let mut bytes =
-            super::message::to_bytes(&(self.register, self.epoch, &self.members, &self.voters, chains));
-        bytes.extend(self.logs.iter().flat_map(super::message::to_bytes));
-        bytes
+        let head = (self.register, self.epoch, &self.members, &self.voters, chains);
+        postcard::to_extend(&head, Vec::new())
+            .and_then(|bytes| {
+                self.logs.iter().try_fold(bytes, |bytes, logs| postcard::to_extend(logs, bytes))
+            })
+            .expect("a vector takes any length")
     }
 
     /// The inverse of [`Chains::encode`].

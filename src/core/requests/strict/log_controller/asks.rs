@@ -24,7 +24,7 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 pub(super) struct Asks {
     pub(super) open: VecMap<Id, Ask>,
-    tickets: u64,
+    pub(super) tickets: u64,
 }
 
 #[derive(Debug)]
