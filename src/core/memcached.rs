@@ -5,6 +5,7 @@
 //!
 //! Invariant: a command that the cluster has not answered is reported as a server error, never as a miss.
 
+pub mod allowance;
 mod binary;
 mod connection;
 mod dry_run;
@@ -17,7 +18,6 @@ mod output;
 mod pipeline;
 mod progress;
 mod read_only;
-pub mod room;
 mod slot;
 mod statistics;
 mod tally;
@@ -26,10 +26,10 @@ mod transaction;
 mod users;
 mod window;
 
+pub use allowance::Room;
 pub use connection::{Connection, Context};
 pub use dry_run::{dry_run, dry_run_with_login};
 pub use output::Buffers;
-pub use room::Room;
 pub use tally::Tally;
 pub use users::{Role, Users, UsersError};
 

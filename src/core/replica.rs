@@ -1,7 +1,6 @@
 //! The local replica: last-write-wins records, hints and witnessed writes, on top of a storage engine and a log.
 
 pub mod anti_entropy;
-pub mod claims;
 pub mod cold;
 pub mod commit_queue;
 pub mod completeness;
@@ -9,6 +8,7 @@ mod drops;
 pub mod eviction;
 pub mod expiry;
 pub mod floors;
+pub mod handoff_acks;
 pub mod hint;
 pub mod import;
 pub mod journal;

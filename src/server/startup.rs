@@ -4,10 +4,10 @@
 //!
 //! Invariant: a node on a non-loopback address never starts with the development key.
 
-pub(crate) mod claim;
 mod dry_run;
 pub(crate) mod heartbeat;
 pub mod huge_pages;
+pub(crate) mod id_negotiation;
 pub(crate) mod loading;
 pub mod preflight;
 pub(crate) mod resources;

@@ -8,8 +8,8 @@ mod cold;
 pub mod digest;
 pub mod ram;
 pub mod retained;
+pub mod running_checksum;
 pub mod siblings;
-pub mod tally;
 mod tombstone;
 
 pub use cold::ColdValue;
@@ -235,10 +235,10 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// Seals a checkpoint: a value stored from now on is late if its version precedes the checkpoint. Returns the
     /// partitions that have stored late values since the last call.
-    fn seal(&self, checkpoint: tally::Checkpoint) -> tally::Arrivals;
+    fn seal(&self, checkpoint: running_checksum::Checkpoint) -> running_checksum::Arrivals;
 
     /// A partition's tally, which starts with the first call.
-    fn tally(&self, partition: u16) -> tally::Tally;
+    fn tally(&self, partition: u16) -> running_checksum::Tally;
 
     /// Resets a partition's tally to its current digest. Call it after the partition has lost values that nothing supersedes.
     fn restart_tally(&self, partition: u16);

@@ -13,11 +13,11 @@ mod cutting;
 mod deadlines;
 mod large;
 mod latency;
-mod offers;
 mod path;
 mod receive;
 mod relist;
 mod retry;
+mod tcp_attempts;
 mod transmit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -46,9 +46,9 @@ use crate::wire::{MessageId, Operation, Request};
 use breaker::Breaker;
 use deadlines::Expiry;
 use latency::Latency;
-use offers::{Offer, Offers};
 use path::Path;
 pub(crate) use retry::Outage;
+use tcp_attempts::{Offer, Offers};
 pub use transmit::Flush;
 
 /// Timeouts in batches before an operation is sent alone. Other servers may ignore batches.

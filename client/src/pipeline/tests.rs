@@ -8,10 +8,10 @@ mod discovery;
 mod guard;
 mod items;
 mod network;
-mod offers;
 mod outages;
 mod paths;
 mod sites;
+mod tcp_attempts;
 mod world;
 
 use super::*;

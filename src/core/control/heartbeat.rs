@@ -5,7 +5,7 @@
 //!
 //! The greeting has a `heartbeat` line, which older releases ignore.
 
-use super::claim::ASKS_PER_ROUND_MAX;
+use super::id_negotiation::ASKS_PER_ROUND_MAX;
 use crate::config::Config;
 use crate::ids::MemberId;
 use crate::node::Boot;

@@ -1,7 +1,7 @@
 //! The limits of claims, challenges and tombstones. The simulator's scenarios cover their protocols.
 
-use super::claim::{ASK_EVERY, ASKS_PER_ROUND_MAX, Claim, Refusal};
 use super::duplicates::CHALLENGES_MAX;
+use super::id_negotiation::{ASK_EVERY, ASKS_PER_ROUND_MAX, Claim, Refusal};
 use super::member_list::{FORGOTTEN_MAX, FORMER_MAX};
 use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;

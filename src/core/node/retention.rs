@@ -26,7 +26,7 @@ use crate::replica::reconcile::DEPARTURE_MARGIN;
 use crate::replica::state::ReplicaStates;
 use crate::sorted::VecMap;
 use crate::storage::retained::{Page, Scope};
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};

@@ -14,6 +14,7 @@
 //! Invariant: a comparison that began before `State::since` ends no sync. Until all live members use the same layout, a
 //! coordinator may still bypass this node.
 
+mod checksum_exchange;
 mod comparing;
 mod exchange;
 mod handoff;
@@ -24,7 +25,6 @@ mod returning;
 mod scanning;
 mod summary;
 mod syncing;
-mod tallying;
 mod wipeouts;
 
 use super::Replica;
@@ -34,7 +34,7 @@ use crate::cluster::{ClusterView, MemberState, Turn};
 use crate::ids::MemberId;
 use crate::replica::state::{ReplicaStates, Rules};
 use crate::sorted::{VecMap, VecSet};
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use partner::{Item, Partner};

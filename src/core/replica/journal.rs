@@ -1,7 +1,7 @@
 //! The replica's access to its logs: metadata entries, backpressure and handoff acknowledgements. All of it works without a log.
 
-use super::claims::{Claim, Claims};
 use super::commit_queue::CommitQueue;
+use super::handoff_acks::{Claim, Claims};
 use crate::ids::{MemberId, RequestKey};
 use crate::inject::Bugs;
 use crate::limits::Limits;
@@ -75,13 +75,13 @@ impl Journal {
         }
     }
 
-    /// See [`Claims::due`](super::claims::Claims::due).
+    /// See [`Claims::due`](super::handoff_acks::Claims::due).
     #[inline]
     pub(crate) fn claims_due(&self) -> Instant {
         self.claims.due()
     }
 
-    /// See [`Claims::hurry`](super::claims::Claims::hurry).
+    /// See [`Claims::hurry`](super::handoff_acks::Claims::hurry).
     pub(crate) fn hurry_claims(&self, now: Instant) -> bool {
         self.claims.hurry(now)
     }

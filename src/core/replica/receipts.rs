@@ -11,20 +11,20 @@
 
 mod lineage;
 mod loads;
-mod statement;
+mod report;
 mod stored;
 mod table;
 #[cfg(test)]
 pub(super) mod tests;
 
-pub use statement::{Purpose, STATEMENT_BYTES_MAX, Statement, Wrapped};
+pub use report::{Purpose, STATEMENT_BYTES_MAX, Statement, Wrapped};
 pub use stored::{ReplayedReceipts, annex_of, salvage_note};
 
 use super::journal::Journal;
 use crate::peer::{PartitionSet, transfer};
 use crate::sorted::VecMap;
 use crate::storage::digest::ALL_LEAVES;
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use crate::storage::{Cursor, Engine, Scan};
 use crate::sync::{Mutex, MutexGuard};
 use lineage::Lineage;

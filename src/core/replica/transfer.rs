@@ -16,7 +16,7 @@ use crate::peer::{Write, WriteOutcome};
 use crate::sorted::VecMap;
 use crate::storage::Tombstone;
 use crate::storage::digest::{Digest, LEAVES, leaf_of};
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use crate::time::Instant;
 use std::collections::VecDeque;
 use violet_client::Key;

@@ -7,10 +7,10 @@
 //! |---|---|---|
 //! | `Published`, `Wakeups`, `Outbound` | `published`, `wakeups`, `bundles` | [`chains`] |
 //! | `SpaceMonitor`, `Dedup` | `space_monitor`, `retries` | `space`, [`completions`], `sessions`, `pacing` |
-//! | `LocalCopy` | `local_copy` | [`link`] |
+//! | `LocalCopy` | `local_copy` | [`chain_state`] |
 //! | `Consensus` | `register` | [`paxos`], [`detector`], `leader`, [`compare`] |
 //! | `LogMaster`, `BackupNode`, `LogController` | `log_master`, `backup_node`, `log_controller` | [`ramcloud`], [`logs`], [`crate::backup`] |
-//! | `Replication` | `replication` | [`link`] |
+//! | `Replication` | `replication` | [`chain_state`] |
 //! | `ChainHead`, `Newcomer` | `head`, `newcomer` | [`target`] |
 //!
 //! It takes the place of the default protocol and of anti-entropy. Gossip and its layout only suggest where data goes.
@@ -19,6 +19,7 @@
 
 mod backup_node;
 mod bundles;
+pub mod chain_state;
 pub mod chains;
 pub mod compare;
 pub mod completions;
@@ -27,7 +28,6 @@ mod handles;
 mod head;
 mod held;
 mod leader;
-pub mod link;
 mod local_copy;
 mod log_controller;
 mod log_master;

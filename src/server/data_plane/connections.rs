@@ -14,7 +14,7 @@ use super::job::Shared;
 use super::{drain, job_size};
 use crate::Clock;
 use crate::config::Config;
-use crate::memcached::room::{self, Holder};
+use crate::memcached::allowance::{self, Holder};
 use crate::memcached::{Buffers, Connection, Context, Options, Room};
 use crate::metrics::Metric;
 use crate::net::acceptor::unproven::Pending;
@@ -380,7 +380,7 @@ impl Connections {
         connection.is_stalled(now) && !entry.can_proceed(connection, self.room())
     }
 
-    /// Closes the stalled connections that [`room::to_close`] selects, and returns their number.
+    /// Closes the stalled connections that [`allowance::to_close`] selects, and returns their number.
     fn close_stalled(&self, now: Instant, entries: &[Arc<Entry>]) -> u64 {
         let holders = entries.iter().filter_map(|entry| {
             let socket = entry.socket.lock();
@@ -389,7 +389,8 @@ impl Connections {
                 (entry.held_bytes.load(Relaxed), self.is_stalled(now, entry, connection));
             Some((Holder { bytes, is_stalled, awaits_buffer: connection.awaits_buffer() }, entry))
         });
-        let stalled = room::to_close(holders.collect(), self.held_bytes.load(Relaxed), self.held_bytes_max);
+        let stalled =
+            allowance::to_close(holders.collect(), self.held_bytes.load(Relaxed), self.held_bytes_max);
         let mut closed = 0;
         for entry in stalled {
             let socket = &mut *entry.socket.lock();

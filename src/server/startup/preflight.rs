@@ -6,7 +6,7 @@
 use super::dry_run::DryRun;
 use super::loading::load_to_fit;
 use crate::config::{Config, Consistency};
-use crate::control::claim::Claim;
+use crate::control::id_negotiation::Claim;
 use crate::log::{Damage, Entry, ReplayError, SEGMENT_BYTES, Slots, read_newest_entry};
 use crate::node::Boot;
 use crate::node::metadata::persisted_state::PersistedState;

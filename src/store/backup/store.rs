@@ -1,4 +1,4 @@
-//! A backup's copies of other masters' segments: an index and write buffers. `disk` schedules their I/O, `room` accounts
+//! A backup's copies of other masters' segments: an index and write buffers. `disk` schedules their I/O, `reserve` accounts
 //! for their space, `load` and `scrub` find damage, and `damage` quarantines it.
 //!
 //! Invariant: nothing is acknowledged, stored or deleted for a master once its log is fenced. A fence is not persisted,
@@ -10,7 +10,7 @@
 mod damage;
 mod disk;
 mod load;
-mod room;
+mod reserve;
 mod scrub;
 #[cfg(test)]
 mod tests;
@@ -18,7 +18,7 @@ mod tests;
 pub use damage::{Cause, Finding, read_valid_until};
 pub use disk::{Lane, Task};
 pub use load::UnknownFormat;
-pub use room::DiskSpace;
+pub use reserve::DiskSpace;
 pub use scrub::Piece;
 
 use super::message::{Ack, Append, COPIES_PER_PAGE, Condition, CopyInfo, Inventory, Response};

@@ -27,7 +27,7 @@ pub use tiered::Tiered;
 
 use super::chunks::Chunks;
 use super::digest::Digest;
-use super::tally::{Arrivals, Checkpoint, Tally};
+use super::running_checksum::{Arrivals, Checkpoint, Tally};
 use super::{
     Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition, Record,
     Scan, Tombstone, Usage, Visitor, Written,

@@ -10,7 +10,7 @@
 //! Invariant: the table is no part of any digest or of the engine's quota. Replicas therefore need not agree on it, and it refuses no
 //! write. A missing entry can let a deleted key return, but loses no data.
 
-use super::tally::Checkpoint;
+use super::running_checksum::Checkpoint;
 use crate::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

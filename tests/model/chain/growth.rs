@@ -4,9 +4,9 @@
 //! Equal data stands for equal digests. A head may thaw at any time, which covers its timeouts and `Thaw` messages.
 
 use super::{Action, ChainModel, Message, Mutation, Node, State};
+use crate::strict::chain_state::{FreezeId, Phase, Sequence};
 use crate::strict::chains::{Epoch, Id, Proposal};
 use crate::strict::compare::{Content, Label, Position};
-use crate::strict::link::{FreezeId, Phase, Sequence};
 
 /// A newcomer's progress in the epoch of its link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Hash)]
@@ -55,7 +55,7 @@ impl ChainModel {
     /// `Strict::scan` and `drop_copy`. This also stands for a mirror that stops halfway. [`Link::is_spare`] alone is not
     /// enough: a copy whose digest has matched must stay until its batch ends.
     ///
-    /// [`Link::is_spare`]: crate::strict::link::Link::is_spare
+    /// [`Link::is_spare`]: crate::strict::chain_state::Link::is_spare
     fn may_drop_copy(&self, node: &Node) -> bool {
         let is_free = match node.batch {
             Batch::Idle => node.link.is_spare(node.link.epoch()),

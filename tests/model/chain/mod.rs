@@ -18,9 +18,9 @@ mod restarts;
 pub use restarts::Found;
 
 use crate::common::{Network, Shared, first_process, founding};
+use crate::strict::chain_state::{FreezeId, Link, Sequence};
 use crate::strict::chains::{Chain, Chains, Epoch, Id, Process, Proposal, Update};
 use crate::strict::compare::{Label, LogHistory, Trust};
-use crate::strict::link::{FreezeId, Link, Sequence};
 use growth::Batch;
 use read_groups::GroupedRead;
 use requests::Read;

@@ -4,9 +4,9 @@
 //! they first have an effect. A write that arrives early stays in the network instead of a buffer.
 
 use super::{Action, ChainModel, History, Message, Mutation, Node, Request, State};
+use crate::strict::chain_state::{Arrival, Phase, Sequence};
 use crate::strict::chains::{Epoch, Id};
 use crate::strict::compare::{Label, Position};
-use crate::strict::link::{Arrival, Phase, Sequence};
 
 /// A read on its way. One is enough: reads change no node, so they affect each other only by what they have shown.
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]

@@ -1,4 +1,4 @@
-//! Restarts and recoveries that compare copies: the glue of the server's `stored.rs`, `labels.rs`, `survey.rs`, `resume.rs`
+//! Restarts and recoveries that compare copies: the glue of the server's `stored.rs`, `labels.rs`, `copy_reports.rs`, `resume.rs`
 //! and `recover.rs`.
 //!
 //! A survey and its decision are one step, because a stable copy cannot change in between.

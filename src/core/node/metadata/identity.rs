@@ -1,6 +1,6 @@
 //! A node's persisted identity and member list, and the `forget` command.
 //!
-//! Invariant: the ID is fixed before the node is built ([`crate::control::claim`]) and never changes while it runs.
+//! Invariant: the ID is fixed before the node is built ([`crate::control::id_negotiation`]) and never changes while it runs.
 //!
 //! Seeds and clients know only addresses. Gossip frames and administrative TCP connections therefore use the ID that
 //! derives from the receiver's address. Replication frames and transfers use the real ID, so a node on a reused address

@@ -32,7 +32,7 @@ struct Link {
     generation: Generation,
     /// Traffic needs this link, so its silence can take a member out of service.
     is_wanted: bool,
-    /// How long the member has answered no probe, including those of the [survey](super::survey).
+    /// How long the member has answered no probe, including those of the [survey](super::probe_schedule).
     unproven_for: Option<Duration>,
     /// The first request since the last response.
     asked_at: Option<Instant>,

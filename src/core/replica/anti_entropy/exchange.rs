@@ -9,8 +9,8 @@ use super::{AntiEntropy, COMPARE_EVERY, COMPARE_TIME, Local, Since, State};
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Roots};
-use crate::replica::claims::Claim;
 use crate::replica::completeness::group_by_origin;
+use crate::replica::handoff_acks::Claim;
 use crate::time::Duration;
 use crate::time::Instant;
 

@@ -22,7 +22,7 @@ pub(super) struct Partner {
     /// The peer's last response time, which far exceeds the minimum RTT on a congested link.
     pub(super) answer_took: Duration,
     pub(super) summaries: super::summary::Summaries,
-    pub(super) tallying: super::tallying::Tallying,
+    pub(super) tallying: super::checksum_exchange::Tallying,
     pub(super) wanted: VecSet<u16>,
     /// Partitions in which the peer has records that could not be copied, and when the copy is retried.
     pub(super) uncopied: VecSet<u16>,
@@ -75,7 +75,7 @@ pub(super) struct Item {
     pub(super) nothing_new: Option<(u64, u64)>,
     /// The roots (local, remote) if they differed at the last comparison, and when those were first seen.
     pub(super) differed: Option<((u64, u64), Instant)>,
-    pub(super) tallied: super::tallying::Tallied,
+    pub(super) tallied: super::checksum_exchange::Tallied,
 }
 
 impl Partner {

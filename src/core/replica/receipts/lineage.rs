@@ -7,7 +7,7 @@
 //! Invariant: [`Lineage::covered_by`] may return too early a checkpoint, but never too late a one.
 
 use super::CopyId;
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 
 /// The most [`LateValues`] bounds per ancestor. Further ones are merged into wider bounds.

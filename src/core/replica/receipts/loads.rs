@@ -5,10 +5,10 @@
 //!
 //! Invariant: a copy notes a load before it stores a value from a copy that knows of the load, or takes a receipt for that copy.
 
-use super::statement::encode;
+use super::report::encode;
 use super::{Book, Receipts, Statement};
 use crate::log::Entry;
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 use violet_client::Key;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -5,12 +5,12 @@
 
 use super::lineage::Lineage;
 use super::loads::Loads;
-use super::statement::encode;
+use super::report::encode;
 use super::table::{Receipt, Table};
 use super::{Book, CopyId, Receipts};
 use crate::log::Entry;
 use crate::peer::PartitionSet;
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 use super::CopyId;
 use crate::peer::PartitionSet;
 use crate::sorted::{CompactSort, VecMap, VecSet};
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 
 /// The limits of a table, which must fit into a log entry. Above them the oldest receipts are dropped.

@@ -122,7 +122,7 @@ fn replay_book(replica: &Replica, replayed: &mut ReplayedReceipts) {
         Note::Lineages(book.group_lineages([(0, 0)].into_iter())),
         Note::Sealed { sealed: book.sealed, untracked_until: Checkpoint::ZERO },
     ] {
-        replayed.learn(&crate::log::Entry::Receipts { note: &statement::encode(&note, Vec::new()) });
+        replayed.learn(&crate::log::Entry::Receipts { note: &report::encode(&note, Vec::new()) });
     }
 }
 

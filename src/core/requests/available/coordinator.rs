@@ -8,7 +8,6 @@
 pub mod chain;
 pub mod completion;
 mod degraded;
-pub mod doubt;
 mod early_resend;
 mod fast_path;
 mod forwarded;
@@ -17,12 +16,13 @@ mod group_replies;
 pub mod grouping;
 pub mod handover;
 pub mod items;
-mod leads;
+mod leadership;
 mod plan;
 pub mod put;
+pub mod read_before_write;
 pub mod replicate;
+pub mod reservation;
 pub mod restart;
-pub mod room;
 pub mod siblings;
 pub mod undo;
 pub mod write_op;
@@ -66,7 +66,7 @@ pub struct Coordinator {
     /// The writes in `groups`. They count toward `pending_max`.
     grouped_writes: CachePadded<AtomicUsize>,
     chains: chain::ChainIndex,
-    leads: leads::Leads,
+    leads: leadership::Leads,
     handovers: handover::Handovers,
     /// Time until a replica acknowledges a write.
     pub(super) usual_ack: CachePadded<UsualDuration>,
@@ -101,7 +101,7 @@ impl Coordinator {
             groups: Pending::new(pending_max, seed),
             grouped_writes: CachePadded::default(),
             chains: chain::ChainIndex::default(),
-            leads: leads::Leads::new(partitions),
+            leads: leadership::Leads::new(partitions),
             handovers: handover::Handovers::default(),
             usual_ack: CachePadded::default(),
         }

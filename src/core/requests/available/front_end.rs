@@ -1,7 +1,7 @@
 //! The front end role: routes operations by preference list (Dynamo, 4.5).
 //!
 //! A mutation goes to its coordinator, the first usable holder of its key. A read is served locally or by other holders
-//! ([`get`], [`siblings`]). Batches and memcached connections first try to run as a unit (`slice`, `local`).
+//! ([`get`], [`siblings`]). Batches and memcached connections first try to run as a unit (`op_list`, `local`).
 //!
 //! Invariant: no operation is routed before the node has joined and knows the layout.
 
@@ -11,13 +11,13 @@ mod flush;
 pub mod get;
 pub mod hedge;
 mod local;
+mod op_list;
 mod read_group;
 mod read_grouping;
 pub mod read_repair;
 mod refresh;
 mod sampling;
 pub mod siblings;
-mod slice;
 
 use super::arrival::{Arrival, WaitingOp};
 use super::coordinator::Coordinator;

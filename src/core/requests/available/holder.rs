@@ -18,7 +18,7 @@ use crate::ids::{MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
-use crate::replica::claims::Claim;
+use crate::replica::handoff_acks::Claim;
 use crate::requests::shared::Shared;
 use crate::requests::shared::cold::{NotParked, Sender, Waiters};
 use crate::requests::shared::progress::Progress;

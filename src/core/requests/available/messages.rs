@@ -1,7 +1,7 @@
 //! Dispatches the messages of other members to the three roles.
 
 use super::Available;
-use super::coordinator::doubt::LEGACY_QUERY_BIT;
+use super::coordinator::read_before_write::LEGACY_QUERY_BIT;
 use super::front_end::FrontEnd;
 use super::reply_cache::RequestId;
 use crate::cluster::Turn;

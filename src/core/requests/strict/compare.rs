@@ -14,8 +14,8 @@
 //! - if all logs have a gap after their last position, all members have reported, they are at least two, and one's copy
 //!   has reached all their positions.
 
+use super::chain_state::Sequence;
 use super::chains::{CHAIN_MAX, Chain, Chains, Choice, Epoch, Id, Ids, Process, Update};
-use super::link::Sequence;
 use crate::sorted::VecSet;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;

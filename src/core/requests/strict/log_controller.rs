@@ -4,16 +4,16 @@
 //! |---|---|
 //! | `upkeep`, `copies` | Cleaning, audits and re-replication |
 //! | `admission` | Disk space |
-//! | `survey`, `recovery`, `replay` | Fencing, proving, dividing and replaying dead logs |
+//! | `inventory`, `recovery`, `replay` | Fencing, proving, dividing and replaying dead logs |
 //! | `report` | What operators see |
 
 mod admission;
 mod asks;
 mod copies;
+mod inventory;
 mod recovery;
 mod replay;
 mod report;
-mod survey;
 mod upkeep;
 
 use super::backup_node::BackupNode;

@@ -3,8 +3,8 @@
 //! Until it ends, the machine counts as [down](super::State::Down) and sends only heartbeats. The log is read at the end.
 
 use super::Host;
-use crate::control::claim::Refusal;
 use crate::control::heartbeat::Heartbeat;
+use crate::control::id_negotiation::Refusal;
 use crate::node::Boot;
 use crate::node::Identity;
 use crate::node::metadata::persisted_state::PersistedState;

@@ -245,5 +245,5 @@ fn the_reserve_grows_with_the_copies_up_to_its_limit() {
         store.insert(name(1), Copy { written, ..Copy::default() });
         store.on_measured(DiskSpace { reserve_bytes: 0, free_bytes: 1 << 40 }, u64::MAX)
     };
-    assert_eq!([0, 10 << 20, 1 << 30].map(&mut reserve), [5 << 20, 20 << 20, room::RESERVE_BYTES_MAX]);
+    assert_eq!([0, 10 << 20, 1 << 30].map(&mut reserve), [5 << 20, 20 << 20, reserve::RESERVE_BYTES_MAX]);
 }

@@ -16,7 +16,7 @@ use crate::ids::{RequestKey, Version};
 use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
 use crate::storage::retained::RetainedTombstones;
-use crate::storage::tally::{Arrivals, Checkpoint, Tally};
+use crate::storage::running_checksum::{Arrivals, Checkpoint, Tally};
 use crate::storage::{
     Budget, Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition,
     Record, Scan, Tombstone, Usage, Visitor, Written,

@@ -2,10 +2,10 @@
 //!
 //! Completion records are replicated with each write. A coordinator may lack some if it restarted, paused, was
 //! partitioned or took over within the reply window, or if a request was delayed so long that its retry may have run
-//! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::room). In steady
+//! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::reservation). In steady
 //! state only the update of a sibling set sends one. A write also waits here for a [handover](super::handover).
 //! A member that answers has released its [witnessed](super::fast_path) copy, so a wide-area refusal needs a check too.
-//! A coordinator [in doubt](super::doubt) about the key reads it in the same round trip.
+//! A coordinator [in doubt](super::read_before_write) about the key reads it in the same round trip.
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 //!
@@ -13,10 +13,10 @@
 //! dropped if a queried member does not answer.
 
 use super::Coordinator;
-use super::doubt::{Finding, RecordCheck};
-use super::leads::Permit;
+use super::leadership::Permit;
 use super::put::Start;
-use super::room::Reservation;
+use super::read_before_write::{Finding, RecordCheck};
+use super::reservation::Reservation;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token};
 use crate::metrics::Metric;

@@ -7,7 +7,7 @@
 
 use super::Coordinator;
 use super::group_replies::{Finished, GroupReplies};
-use super::leads::Permit;
+use super::leadership::Permit;
 use super::replicate::count_write;
 use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
 use crate::cluster::Turn;

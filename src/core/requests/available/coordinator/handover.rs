@@ -1,4 +1,4 @@
-//! Moves the [lead](super::leads) of a partition between members, by mutual exclusion (Ricart and Agrawala, 1981).
+//! Moves the [lead](super::leadership) of a partition between members, by mutual exclusion (Ricart and Agrawala, 1981).
 //!
 //! A holder that gets a write and does not lead asks all other holders. Each stops leading, and answers when its own writes are
 //! complete. Of two concurrent claims the earlier one goes first. A lead is kept until another member asks for it, so a stable
@@ -9,7 +9,7 @@
 //! A claim skips the members that are unavailable or run an earlier release, and its lead ends when one of them can answer again.
 
 use super::Coordinator;
-use super::leads::Permit;
+use super::leadership::Permit;
 use crate::cluster::link::retry::Retry;
 use crate::cluster::{MemberState, Turn};
 use crate::ids::{MemberId, Token};

@@ -1,14 +1,15 @@
 //! A mutation at its coordinator: admission control, execution, the choice of frames, and the reply.
 //!
-//! A write first waits for whatever it lacks: the [lead](super::leads) of its partition, the other holders' [completion
-//! records](super::completion), the key's [newest record](super::doubt), and [space](super::room). Once it is stored, it is final.
+//! A write first waits for whatever it lacks: the [lead](super::leadership) of its partition, the other holders' [completion
+//! records](super::completion), the key's [newest record](super::read_before_write), and [space](super::reservation). Once
+//! it is stored, it is final.
 //!
 //! Invariant: the frames are chosen after evaluation, by what was stored.
 
 use super::completion::members_to_query;
-use super::leads::Permit;
+use super::leadership::Permit;
 use super::plan::Plan;
-use super::room::Reservation;
+use super::reservation::Reservation;
 use super::write_op::{Ack, Found, Kind, Route, WriteOp};
 use super::{Admitted, Coordinator, siblings};
 use crate::cluster::{HolderInfo, Turn};

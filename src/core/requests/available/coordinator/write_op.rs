@@ -2,7 +2,7 @@
 //!
 //! Invariant: `Ack` only advances, so the coordinator commits a write at most once.
 
-use super::leads::Permit;
+use super::leadership::Permit;
 use crate::cluster::HOLDERS_MAX;
 use crate::config::WriteRule;
 use crate::ids::{Form, RequestKey, Version};

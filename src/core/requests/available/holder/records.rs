@@ -1,4 +1,5 @@
-//! Answers the record queries of a [coordinator in doubt](crate::requests::available::coordinator::doubt), and of witnesses.
+//! Answers the record queries of a [coordinator in doubt](crate::requests::available::coordinator::read_before_write), and
+//! of witnesses.
 //!
 //! Invariant: a write of a failed coordinator is either part of the answer to its successor, or never accepted here. Otherwise its
 //! completion record would acknowledge a retry, although the successor has overwritten it unseen.

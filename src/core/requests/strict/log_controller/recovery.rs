@@ -8,8 +8,8 @@
 //! recovery of all logs.
 
 use super::asks::Answer;
+use super::inventory::Survey;
 use super::replay::{Progress, Replay};
-use super::survey::Survey;
 use super::{Control, LogController};
 use crate::backup::assignment::{Orphan, assign};
 use crate::backup::proof::Gap;
@@ -79,7 +79,7 @@ impl Recovery {
     }
 
     /// The findings of a log, if they allow a replay.
-    fn usable(&self, log: LogId, dead: &DeadLog) -> Option<&super::survey::Findings> {
+    fn usable(&self, log: LogId, dead: &DeadLog) -> Option<&super::inventory::Findings> {
         self.dead.get(&log)?.survey.findings.as_ref().filter(|it| it.plan.gap.is_none() || dead.accepts_loss)
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps a shard's [tallies](crate::storage::tally), and notices the values that arrive after their checkpoint was sealed.
+//! Keeps a shard's [tallies](crate::storage::running_checksum), and notices the values that arrive after their checkpoint
+//! was sealed.
 //!
 //! Invariant: a late value is reported in the log before the value itself, under the same lock.
 
@@ -8,7 +9,7 @@ use crate::log::Entry;
 use crate::storage::digest::hash_of;
 use crate::storage::ram::Place;
 use crate::storage::ram::layout::Header;
-use crate::storage::tally::{Arrivals, Checkpoint, Tally};
+use crate::storage::running_checksum::{Arrivals, Checkpoint, Tally};
 use crate::storage::{Record, Written};
 use std::collections::BTreeMap;
 use violet_client::Key;

@@ -1,8 +1,9 @@
 //! Advances the [receipts](crate::replica::receipts) for the other replicas' copies.
 //!
 //! Equal digests or a complete pull give the first receipt, and fix the difference between the two
-//! [tallies](crate::storage::tally). From then on one sum over all shared partitions proves each further checkpoint, also under
-//! steady writes. If it differs, the partitions are compared one by one, and those that still differ are pulled.
+//! [tallies](crate::storage::running_checksum). From then on one sum over all shared partitions proves each further
+//! checkpoint, also under steady writes. If it differs, the partitions are compared one by one, and those that still differ
+//! are pulled.
 //!
 //! Invariant: an idle cluster sends nothing, and a difference that keeps returning costs a bounded share of the CPU.
 
@@ -16,7 +17,7 @@ use crate::peer::notice::Notice;
 use crate::peer::{Message, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::receipts::{CopyId, Match, Purpose, Statement};
 use crate::sorted::VecSet;
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 
 /// The interval between tally rounds with a member is one checkpoint per this many members, and at least one.

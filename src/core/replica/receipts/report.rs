@@ -8,7 +8,7 @@ use super::loads::Loads;
 use super::table::Table;
 use super::{Book, CopyId, Receipts};
 use crate::peer::PartitionSet;
-use crate::storage::tally::Checkpoint;
+use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@
 //! ordinary read, which tells nothing about its coverage or its witnessed writes.
 
 use super::Coordinator;
-use super::leads::Permit;
+use super::leadership::Permit;
 use super::write_op::Kind;
 use crate::cluster::Turn;
 use crate::ids::{MemberId, RequestKey, Token, Version};

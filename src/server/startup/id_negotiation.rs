@@ -4,7 +4,7 @@
 
 use super::heartbeat::HeartbeatSender;
 use crate::config::Config;
-use crate::control::claim::{ASK_EVERY, Claim, Refusal};
+use crate::control::id_negotiation::{ASK_EVERY, Claim, Refusal};
 use crate::node::Boot;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::JOINED_BYTES_MAX;
