@@ -1,4 +1,4 @@
-//! Prepares a node to serve: checks its settings and its host, claims its identity, and loads its data.
+//! Prepares a node to serve: checks its settings and its host, negotiates its ID, and loads its data.
 //!
 //! This file is the fail-fast validation of addresses, the seed list and the random seed.
 //!

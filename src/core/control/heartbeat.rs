@@ -53,7 +53,7 @@ impl Heartbeat {
         heartbeat
     }
 
-    /// Applies the outcome of the claim. Heartbeats end if the directory makes the process a member of no cluster.
+    /// Applies the outcome of the ID negotiation. Heartbeats end if the directory makes the process a member of no cluster.
     pub fn identify(&mut self, config: &Config, boot: &Boot, stored: &PersistedState) {
         let is_member = stored.cluster != 0 && !boot.identity.is_split_off;
         self.due_at = if is_member { Instant::ZERO } else { Instant::FAR };

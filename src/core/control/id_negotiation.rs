@@ -28,7 +28,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The interval between rounds of requests, and the most addresses asked in one.
 pub const ASK_EVERY: Duration = Duration::from_millis(50);
 pub(super) const ASKS_PER_ROUND_MAX: usize = 32;
-/// How long a claim waits for answers, with `gossip=lan` and with `gossip=wan`.
+/// How long an ID negotiation waits for answers, with `gossip=lan` and with `gossip=wan`.
 const TIMEOUT: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(1_500)];
 
 /// Why a process must not start.
@@ -72,9 +72,9 @@ enum Origin {
     Address(u32),
 }
 
-/// A claim in progress.
+/// An ID negotiation in progress.
 #[derive(Debug)]
-pub struct Claim {
+pub struct IdNegotiation {
     cluster_config: ClusterConfig,
     address: SocketAddr,
     start: Generation,
@@ -107,8 +107,8 @@ pub struct Claim {
     pub bugs: Bugs,
 }
 
-impl Claim {
-    /// Begins a claim. `stored` is the state in the data directory, with the ID of its log.
+impl IdNegotiation {
+    /// Begins an ID negotiation. `stored` is the state in the data directory, with the ID of its log.
     ///
     /// # Errors
     /// `node-id` is reserved or contradicts the directory.
@@ -242,7 +242,7 @@ impl Claim {
         if elsewhere.is_some() && matches!(self.origin, Origin::Address(_)) {
             return self.next_candidate(now);
         }
-        // The first member's answer is final, so that disagreeing members cannot extend the claim.
+        // The first member's answer is final, so that disagreeing members cannot extend the ID negotiation.
         if report.has_joined && !std::mem::replace(&mut self.has_met_member, true) {
             self.pending.clear();
             let running = elsewhere.filter(|_| !report.is_holder_down);

@@ -1,7 +1,7 @@
-//! The limits of claims, challenges and tombstones. The simulator's scenarios cover their protocols.
+//! The limits of ID negotiations, challenges and tombstones. The simulator's scenarios cover their protocols.
 
 use super::duplicates::CHALLENGES_MAX;
-use super::id_negotiation::{ASK_EVERY, ASKS_PER_ROUND_MAX, Claim, Refusal};
+use super::id_negotiation::{ASK_EVERY, ASKS_PER_ROUND_MAX, IdNegotiation, Refusal};
 use super::member_list::{FORGOTTEN_MAX, FORMER_MAX};
 use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
@@ -52,14 +52,14 @@ fn with_controller(check: impl FnOnce(&mut Control, Instant, &mut Outbox)) {
 }
 
 #[test]
-fn a_claim_asks_a_long_seed_list_in_rounds_and_times_out() {
+fn an_id_negotiation_asks_a_long_seed_list_in_rounds_and_times_out() {
     let seeds = (1..=ASKS_PER_ROUND_MAX + 1).map(address);
     let boot = boot(seeds.collect());
-    let (mut claim, mut asked, mut now) =
-        (Claim::new(&config(), &boot, None, BEGIN).expect("no conflict"), BTreeSet::new(), BEGIN);
+    let (mut negotiation, mut asked, mut now) =
+        (IdNegotiation::new(&config(), &boot, None, BEGIN).expect("no conflict"), BTreeSet::new(), BEGIN);
     let identity = loop {
         let mut sends = Vec::new();
-        if let Some(result) = claim.tick(now, &mut sends) {
+        if let Some(result) = negotiation.tick(now, &mut sends) {
             break result;
         }
         assert_eq!(sends.len(), ASKS_PER_ROUND_MAX);
@@ -75,7 +75,7 @@ fn reserved_ids_are_refused() {
         let config = Config::load(None, |_| None, |name| (name == "node-id").then(|| id.to_string()))
             .expect("it is well formed");
         let boot = boot(Vec::new());
-        assert_eq!(Claim::new(&config, &boot, None, BEGIN).map(drop), Err(Refusal::Reserved(id)));
+        assert_eq!(IdNegotiation::new(&config, &boot, None, BEGIN).map(drop), Err(Refusal::Reserved(id)));
     }
 }
 
@@ -95,14 +95,16 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
             former: Vec::new(),
             generations: Vec::new(),
         });
-        let mut claim = Claim::new(&config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
-        assert_eq!(claim.tick(BEGIN, &mut sends), None);
+        let mut negotiation =
+            IdNegotiation::new(&config(), &boot, Some((state, 1)), BEGIN).expect("no conflict");
+        assert_eq!(negotiation.tick(BEGIN, &mut sends), None);
         let answers = Greeting::open(&boot.cluster_config, &sends[0].1).expect("it is a greeting").asks;
         let report = IdReport { has_joined: true, mode, holder, is_holder_down: true, ..IdReport::default() };
         let mut answer = Vec::new();
         Greeting { answers, report, ..Greeting::new(seed, 1) }.seal(&boot.cluster_config, &mut answer);
-        claim.handle(BEGIN, seed, &answer, &mut sends);
-        let identity = claim.tick(BEGIN, &mut sends).expect("the answer is final").expect("no conflict");
+        negotiation.handle(BEGIN, seed, &answer, &mut sends);
+        let identity =
+            negotiation.tick(BEGIN, &mut sends).expect("the answer is final").expect("no conflict");
         assert_eq!(identity.id, expected);
     }
 }

@@ -19,7 +19,7 @@ pub struct Boot {
     pub pid: u32,
     /// Random seed, new at every start.
     pub seed: u64,
-    /// The member identity that this process has claimed.
+    /// The member identity that this process has negotiated.
     pub identity: Identity,
     /// The key and settings that all members must share.
     pub cluster_config: ClusterConfig,
@@ -38,7 +38,7 @@ pub struct Boot {
 }
 
 impl Boot {
-    /// Sets the claimed identity, and applies its `separate-cluster` name to the cluster configuration.
+    /// Sets the negotiated identity, and applies its `separate-cluster` name to the cluster configuration.
     pub fn set_identity(&mut self, identity: Identity) {
         self.cluster_config = self.cluster_config.clone().separated(&identity.separate_cluster);
         self.identity = identity;
@@ -57,7 +57,7 @@ impl Boot {
     }
 }
 
-/// The identity that a process has claimed at startup. The default is that of a node whose ID derives from its address.
+/// The identity that a process has negotiated at startup. The default is that of a node whose ID derives from its address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The member ID, unless it derives from the address.

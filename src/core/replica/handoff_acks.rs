@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use violet_client::Key;
 
-/// This many waiting claims trigger an early fsync, because they may fill a sender's window.
+/// This many waiting acknowledgements trigger an early fsync, because they may fill a sender's window.
 const HURRIED_FROM: usize = 48;
-/// How often waiting claims are checked after an early fsync was requested.
+/// How often waiting acknowledgements are checked after an early fsync was requested.
 const POLL_EVERY: Duration = Duration::from_millis(2);
 
 /// An acknowledgement that this node has stored handed-off data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub enum HandoffAck {
     /// This node has the hinted write, or a newer one.
     Hint {
         /// The hint's key.
@@ -33,8 +33,8 @@ pub enum Claim {
     Partitions(Vec<u8>),
 }
 
-impl Claim {
-    /// The message that carries this claim.
+impl HandoffAck {
+    /// The message that carries this acknowledgement.
     #[must_use]
     pub fn message(&self) -> Message<'_> {
         match self {
@@ -44,33 +44,33 @@ impl Claim {
     }
 }
 
-/// Claims that wait for an fsync. A claim that does not fit the queue is dropped, and the peer retries.
+/// Acknowledgements that wait for an fsync. One that does not fit the queue is dropped, and the peer retries.
 #[derive(Debug)]
-pub struct Claims {
+pub struct HandoffAcks {
     log: Option<Arc<Log>>,
-    /// Each claim with the log offset that must be durable first, and its recipient. A leaf lock.
-    waiting: Mutex<VecDeque<(u64, MemberId, Claim)>>,
-    /// When to call [`Claims::hurry`], in nanoseconds.
+    /// Each acknowledgement with the log offset that must be durable first, and its recipient. A leaf lock.
+    waiting: Mutex<VecDeque<(u64, MemberId, HandoffAck)>>,
+    /// When to call [`HandoffAcks::hurry`], in nanoseconds.
     due: AtomicU64,
 }
 
-impl Claims {
+impl HandoffAcks {
     /// An empty queue.
     #[must_use]
     pub fn new(log: Option<Arc<Log>>) -> Self {
         Self { log, waiting: Mutex::default(), due: u64::MAX.into() }
     }
 
-    /// Returns the claim if it can be sent at once. Otherwise queues it, or drops it if `waiting_max` are queued.
-    pub fn make(&self, to: MemberId, claim: Claim, waiting_max: usize) -> Option<Claim> {
-        let Some(log) = &self.log else { return Some(claim) };
+    /// Returns the acknowledgement if it can be sent at once. Otherwise queues it, or drops it if `waiting_max` are queued.
+    pub fn make(&self, to: MemberId, ack: HandoffAck, waiting_max: usize) -> Option<HandoffAck> {
+        let Some(log) = &self.log else { return Some(ack) };
         let end = log.end();
         if end <= log.durable_offset() {
-            return Some(claim);
+            return Some(ack);
         }
         let mut waiting = self.waiting.lock();
         if waiting.len() < waiting_max {
-            waiting.push_back((end, to, claim));
+            waiting.push_back((end, to, ack));
             if waiting.len() == HURRIED_FROM {
                 self.due.store(0, Relaxed);
             }
@@ -78,13 +78,13 @@ impl Claims {
         None
     }
 
-    /// When to call [`Claims::hurry`] ahead of the next regular tick.
+    /// When to call [`HandoffAcks::hurry`] ahead of the next regular tick.
     #[inline]
     pub fn due(&self) -> Instant {
         Instant::from_nanos(self.due.load(Relaxed))
     }
 
-    /// Requests an fsync if many claims are waiting, and returns whether it did.
+    /// Requests an fsync if many acknowledgements are waiting, and returns whether it did.
     pub fn hurry(&self, now: Instant) -> bool {
         let waiting = self.waiting.lock();
         let log = self.log.as_ref().filter(|log| HURRIED_FROM <= waiting.len() && !log.is_read_only());
@@ -92,10 +92,10 @@ impl Claims {
         log.map(|log| log.request_sync()).is_some()
     }
 
-    /// Removes the oldest claim if its data is fsynced, and returns it with its recipient.
-    pub fn take_durable(&self) -> Option<(MemberId, Claim)> {
+    /// Removes the oldest acknowledgement if its data is fsynced, and returns it with its recipient.
+    pub fn take_durable(&self) -> Option<(MemberId, HandoffAck)> {
         let log = self.log.as_ref()?;
         let mut waiting = self.waiting.lock();
-        waiting.pop_front_if(|(end, ..)| *end <= log.durable_offset()).map(|(_, to, claim)| (to, claim))
+        waiting.pop_front_if(|(end, ..)| *end <= log.durable_offset()).map(|(_, to, ack)| (to, ack))
     }
 }

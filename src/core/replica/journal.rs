@@ -1,7 +1,7 @@
 //! The replica's access to its logs: metadata entries, backpressure and handoff acknowledgements. All of it works without a log.
 
 use super::commit_queue::CommitQueue;
-use super::handoff_acks::{Claim, Claims};
+use super::handoff_acks::{HandoffAck, HandoffAcks};
 use crate::ids::{MemberId, RequestKey};
 use crate::inject::Bugs;
 use crate::limits::Limits;
@@ -16,7 +16,7 @@ pub struct Journal {
     /// The log of the records, and that of all other state. They differ only with `backups`.
     log: Option<Arc<Log>>,
     local_log: Option<Arc<Log>>,
-    claims: Claims,
+    handoff_acks: HandoffAcks,
     commit_queue: Option<CommitQueue>,
     limits: OnceLock<Limits>,
     /// The injected bugs.
@@ -29,7 +29,7 @@ impl Journal {
     pub fn new(log: Option<Arc<Log>>, local_log: Option<Arc<Log>>) -> Self {
         Self {
             commit_queue: log.as_ref().and_then(CommitQueue::of),
-            claims: Claims::new(log.clone()),
+            handoff_acks: HandoffAcks::new(log.clone()),
             log,
             local_log,
             limits: OnceLock::new(),
@@ -66,29 +66,29 @@ impl Journal {
         self.log.as_ref().is_some_and(|log| log.is_full() || log.is_read_only())
     }
 
-    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Journal::take_durable_claim`].
-    pub fn claim(&self, to: MemberId, claim: Claim) -> Option<Claim> {
+    /// Returns a handoff acknowledgement if its data is durable; otherwise queues it for [`Journal::take_durable_ack`].
+    pub fn acknowledge_handoff(&self, to: MemberId, ack: HandoffAck) -> Option<HandoffAck> {
         if inject!(self, claims_do_not_wait) {
-            Some(claim)
+            Some(ack)
         } else {
-            self.claims.make(to, claim, self.limits().claims_waiting)
+            self.handoff_acks.make(to, ack, self.limits().claims_waiting)
         }
     }
 
-    /// See [`Claims::due`](super::handoff_acks::Claims::due).
+    /// See [`HandoffAcks::due`](super::handoff_acks::HandoffAcks::due).
     #[inline]
-    pub(crate) fn claims_due(&self) -> Instant {
-        self.claims.due()
+    pub(crate) fn handoff_acks_due(&self) -> Instant {
+        self.handoff_acks.due()
     }
 
-    /// See [`Claims::hurry`](super::handoff_acks::Claims::hurry).
-    pub(crate) fn hurry_claims(&self, now: Instant) -> bool {
-        self.claims.hurry(now)
+    /// See [`HandoffAcks::hurry`](super::handoff_acks::HandoffAcks::hurry).
+    pub(crate) fn hurry_handoff_acks(&self, now: Instant) -> bool {
+        self.handoff_acks.hurry(now)
     }
 
     /// The next queued acknowledgement whose data has become durable.
-    pub fn take_durable_claim(&self) -> Option<(MemberId, Claim)> {
-        self.claims.take_durable()
+    pub fn take_durable_ack(&self) -> Option<(MemberId, HandoffAck)> {
+        self.handoff_acks.take_durable()
     }
 
     /// The log on this node's disk, if there is one.

@@ -1,10 +1,10 @@
-//! Runs a [`Claim`] on the node's UDP address, before the real sockets and the data directory are opened.
+//! Runs an [`IdNegotiation`] on the node's UDP address, before the real sockets and the data directory are opened.
 //!
 //! Invariant: nothing in the data directory is modified.
 
 use super::heartbeat::HeartbeatSender;
 use crate::config::Config;
-use crate::control::id_negotiation::{ASK_EVERY, Claim, Refusal};
+use crate::control::id_negotiation::{ASK_EVERY, IdNegotiation, Refusal};
 use crate::node::Boot;
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::peer::JOINED_BYTES_MAX;
@@ -36,10 +36,10 @@ pub(crate) fn run(
     let stored = files.as_mut().map(|slots| PersistedState::peek(&mut ReportingSlots { slots, on_read }));
     let Ok(stored) = stored.unwrap_or(Ok(None)) else { return Ok(()) };
     let state = stored.as_ref().map(|(state, _)| state.clone()).unwrap_or_default();
-    let mut claim = Claim::new(config, boot, stored, clock.now())?;
+    let mut negotiation = IdNegotiation::new(config, boot, stored, clock.now())?;
     let (mut sends, mut datagram) = (Vec::new(), [0; JOINED_BYTES_MAX]);
     loop {
-        let result = claim.tick(clock.now(), &mut sends);
+        let result = negotiation.tick(clock.now(), &mut sends);
         for (to, bytes) in sends.drain(..) {
             // An unreachable address is the same as a silent one.
             let _ = socket.as_ref().map(|socket| socket.send_to(&bytes, to));
@@ -50,7 +50,7 @@ pub(crate) fn run(
             return Ok(());
         }
         match socket.as_ref().map(|socket| uninterrupted(|| socket.recv_from(&mut datagram))) {
-            Ok(Ok((length, from))) => claim.handle(clock.now(), from, &datagram[..length], &mut sends),
+            Ok(Ok((length, from))) => negotiation.handle(clock.now(), from, &datagram[..length], &mut sends),
             Ok(Err(_)) => {}
             Err(_) => std::thread::sleep(ASK_EVERY),
         }

@@ -6,7 +6,7 @@
 use super::dry_run::DryRun;
 use super::loading::load_to_fit;
 use crate::config::{Config, Consistency};
-use crate::control::id_negotiation::Claim;
+use crate::control::id_negotiation::IdNegotiation;
 use crate::log::{Damage, Entry, ReplayError, SEGMENT_BYTES, Slots, read_newest_entry};
 use crate::node::Boot;
 use crate::node::metadata::persisted_state::PersistedState;
@@ -32,7 +32,7 @@ pub fn check(config: &Config, boot: &Boot) -> Result<(), StartError> {
         .and_then(|path| data::unlocked_files(path).or_else(|_| data::unlocked_damaged_files(path)).ok());
     let stored = files.as_mut().and_then(|files| PersistedState::peek(files).ok().flatten());
     let has_state = stored.as_ref().is_some_and(|(state, _)| *state != PersistedState::default());
-    let claim = Claim::new(config, boot, stored, boot.now)?;
+    let negotiation = IdNegotiation::new(config, boot, stored, boot.now)?;
     let Some(path) = &config.data else { return Ok(()) };
     if is_running {
         files.filter(|_| has_state).map_or(Ok(()), |mut files| check_mode(config, path, &mut files))?;
@@ -42,7 +42,7 @@ pub fn check(config: &Config, boot: &Boot) -> Result<(), StartError> {
     check_writable(path, files.is_none_or(|files| files.count() == 0))?;
     if path.exists() {
         let mut boot = boot.clone();
-        boot.set_identity(claim.conclude()?);
+        boot.set_identity(negotiation.conclude()?);
         load_to_fit(&mut Config { workers, ..config.clone() }, &mut boot, &mut DryRun::default())?;
     }
     Ok(())

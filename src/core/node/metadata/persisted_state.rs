@@ -1,6 +1,6 @@
 //! The cluster state that a node persists in its log for its next process. All times are cluster time.
 //!
-//! The state is repeated about once per segment, so that a claim of the member ID finds it without a replay.
+//! The state is repeated about once per segment, so that the ID negotiation finds it without a replay.
 //!
 //! The entry has grown by appending, so that older releases can ignore what they do not know: first an extension with
 //! the replica count, then the node's identity and member list, then the floor of each cluster, the delayed flush, the

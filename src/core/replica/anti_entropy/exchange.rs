@@ -10,7 +10,7 @@ use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::peer::{Message, NOTICES_SINCE, Roots};
 use crate::replica::completeness::group_by_origin;
-use crate::replica::handoff_acks::Claim;
+use crate::replica::handoff_acks::HandoffAck;
 use crate::time::Duration;
 use crate::time::Instant;
 
@@ -70,7 +70,7 @@ impl AntiEntropy {
         for (serves, answer) in [false, true].into_iter().zip(&answers) {
             local.answer_compare(turn, from, asked_at, serves, Roots::over(answer));
         }
-        local.claim(turn, from, covered);
+        local.acknowledge_handoff(turn, from, covered);
     }
 
     /// Handles the reply to a comparison.
@@ -171,12 +171,14 @@ impl Local {
     }
 
     /// Confirms to a peer, once durable, that this node has its data of these partitions.
-    pub(super) fn claim(&self, turn: &mut Turn<'_>, to: u16, covered: Vec<u8>) {
+    pub(super) fn acknowledge_handoff(&self, turn: &mut Turn<'_>, to: u16, covered: Vec<u8>) {
         if covered.is_empty() {
             return;
         }
-        if let Some(claim) = self.replica.journal.claim(turn.view.member(to).id, Claim::Partitions(covered)) {
-            self.send(turn, to, &claim.message());
+        if let Some(ack) =
+            self.replica.journal.acknowledge_handoff(turn.view.member(to).id, HandoffAck::Partitions(covered))
+        {
+            self.send(turn, to, &ack.message());
         }
     }
 

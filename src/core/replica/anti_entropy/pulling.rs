@@ -374,7 +374,7 @@ impl Partner {
                 item.equal_at = running.begun;
             }
         }
-        local.claim(turn, index, covered);
+        local.acknowledge_handoff(turn, index, covered);
         let outdated = running.pull.partitions().iter().filter(|(_, transfer)| transfer.has_deleted_values);
         let outdated: PartitionSet = outdated.map(|(partition, _)| *partition).collect();
         if !outdated.is_empty() && local.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE) {

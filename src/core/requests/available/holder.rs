@@ -18,7 +18,7 @@ use crate::ids::{MemberId, RequestKey, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
-use crate::replica::handoff_acks::Claim;
+use crate::replica::handoff_acks::HandoffAck;
 use crate::requests::shared::Shared;
 use crate::requests::shared::cold::{NotParked, Sender, Waiters};
 use crate::requests::shared::progress::Progress;
@@ -195,9 +195,9 @@ impl Holder {
             self.reply_cache.record_or_count(turn, write.request, Progress::Replicated);
         }
         self.shared.replica.witnesses.release(&write.key, write.request);
-        let claim = Claim::Hint { key: write.key, version: write.version };
-        if let Some(claim) = self.shared.replica.journal.claim(turn.view.member(from).id, claim) {
-            self.shared.send(turn, from, &claim.message());
+        let ack = HandoffAck::Hint { key: write.key, version: write.version };
+        if let Some(ack) = self.shared.replica.journal.acknowledge_handoff(turn.view.member(from).id, ack) {
+            self.shared.send(turn, from, &ack.message());
         }
     }
 

@@ -28,9 +28,9 @@ pub(super) struct Loading {
 }
 
 impl Host {
-    /// Starts a process that knows nothing but what is on its disk, unless its claim was refused.
-    pub fn start(&mut self, now: Instant, mut boot: Boot, claimed: Result<Identity, Refusal>) {
-        match claimed {
+    /// Starts a process that knows nothing but what is on its disk, unless its ID negotiation was refused.
+    pub fn start(&mut self, now: Instant, mut boot: Boot, identity: Result<Identity, Refusal>) {
+        match identity {
             Ok(identity) => boot.set_identity(identity),
             Err(refusal) => return self.news.push(format!("not started: {refusal}")),
         }

@@ -1,12 +1,13 @@
 //! Moves the [lead](super::leadership) of a partition between members, by mutual exclusion (Ricart and Agrawala, 1981).
 //!
 //! A holder that gets a write and does not lead asks all other holders. Each stops leading, and answers when its own writes are
-//! complete. Of two concurrent claims the earlier one goes first. A lead is kept until another member asks for it, so a stable
+//! complete. Of two concurrent requests the earlier one goes first. A lead is kept until another member asks for it, so a stable
 //! cluster sends nothing.
 //!
 //! Invariant: members that reach each other never order writes of one partition at the same time, whatever their views are.
 //!
-//! A claim skips the members that are unavailable or run an earlier release, and its lead ends when one of them can answer again.
+//! A request for leadership skips the members that are unavailable or run an earlier release, and the leadership ends when
+//! one of them can answer again.
 
 use super::Coordinator;
 use super::leadership::Permit;
@@ -39,20 +40,21 @@ pub(super) struct Handovers {
 
 #[derive(Debug, Default)]
 struct State {
-    /// A Lamport clock that orders claims. It starts from the time, so that a restart repeats no value.
+    /// A Lamport clock that orders requests for leadership. It starts from the time, so that a restart repeats no value.
     serial: u64,
-    claims: BTreeMap<u16, Claim>,
-    /// The unanswered claims of other members: the serial number for each partition and member.
+    own_requests: BTreeMap<u16, LeadershipRequest>,
+    /// The unanswered requests of other members: the serial number for each partition and member.
     requests: BTreeMap<(u16, MemberId), u64>,
     /// For each member, the partitions whose lead this node took without that member's answer.
     skipped: VecMap<MemberId, PartitionSet>,
-    /// The layout, and whether it was settled, under which this node has claimed all partitions of which it is the first replica.
+    /// The layout, and whether it was settled, under which this node has asked to lead all partitions of which it is the
+    /// first replica.
     reviewed: Option<(u64, bool)>,
 }
 
-/// This node's claim to one partition.
+/// This node's request to lead one partition.
 #[derive(Debug)]
-struct Claim {
+struct LeadershipRequest {
     serial: u64,
     began: Instant,
     waiting: VecSet<MemberId>,
@@ -78,27 +80,27 @@ impl Coordinator {
         self.change_handovers(turn, |turn, state| {
             let serial = state.next_serial(turn.now);
             state
-                .claims
+                .own_requests
                 .entry(partition)
-                .or_insert_with(|| self.new_claim(turn, partition, serial))
+                .or_insert_with(|| self.new_request(turn, partition, serial))
                 .writes
                 .push(token);
             vec![partition]
         });
     }
 
-    fn new_claim(&self, turn: &Turn<'_>, partition: u16, serial: u64) -> Claim {
+    fn new_request(&self, turn: &Turn<'_>, partition: u16, serial: u64) -> LeadershipRequest {
         let (view, mut others) = (turn.view, turn.view.completion_holders(partition));
         others.extend(view.replicas_of(partition));
         others.extend(self.shared.holders(turn, partition).as_slice().iter().map(|holder| holder.member));
-        // Another worker may just have ended a claim.
+        // Another worker may just have ended a request for leadership.
         let must_ask =
             !self.leads.has(partition) && !inject!(self.shared.replica, coordinators_do_not_hand_over);
         let waiting = others
             .into_iter()
             .filter(|other| must_ask && *other != view.me())
             .map(|other| view.member(other).id);
-        Claim {
+        LeadershipRequest {
             serial,
             began: turn.now,
             waiting: waiting.collect(),
@@ -107,7 +109,7 @@ impl Coordinator {
         }
     }
 
-    /// Claims the partitions of which this node is the first replica before a write needs them, and ends outdated leads.
+    /// Asks to lead the partitions of which this node is the first replica before a write needs them, and ends outdated leads.
     pub(crate) fn review_leads(&self, turn: &mut Turn<'_>) {
         self.change_handovers(turn, |turn, state| {
             state.skipped.retain(|member, partitions| {
@@ -127,25 +129,25 @@ impl Coordinator {
                 return Vec::new();
             }
             state.reviewed = layout;
-            let (serial, mut claimed) = (state.next_serial(turn.now), Vec::new());
+            let (serial, mut requested) = (state.next_serial(turn.now), Vec::new());
             for partition in 0..view.partitions() {
                 match (self.leads.has(partition), view.replicas_of(partition).first() == Some(&view.me())) {
-                    // Later claims will not ask this node.
+                    // Later requests will not ask this node.
                     (true, false) if !view.is_replica_of(partition, view.me()) => {
                         _ = self.leads.release(partition)
                     }
                     (false, true) if self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder) => {
                         state
-                            .claims
+                            .own_requests
                             .entry(partition)
-                            .or_insert_with(|| self.new_claim(turn, partition, serial));
-                        claimed.push(partition);
+                            .or_insert_with(|| self.new_request(turn, partition, serial));
+                        requested.push(partition);
                     }
                     (false, true) => state.reviewed = None,
                     _ => {}
                 }
             }
-            claimed
+            requested
         });
     }
 
@@ -157,7 +159,7 @@ impl Coordinator {
         serial: u64,
         partitions: &PartitionSet,
     ) {
-        // The member repeats its claim to the others.
+        // The member repeats its request to the others.
         let partitions = self.holder.pass_orphans(turn, partitions);
         self.change_handovers(turn, |turn, state| {
             state.serial = state.serial.max(serial);
@@ -184,7 +186,7 @@ impl Coordinator {
         self.change_handovers(turn, |_, state| {
             let answer = |partition: &u16| {
                 state
-                    .claims
+                    .own_requests
                     .get_mut(partition)
                     .is_some_and(|it| it.serial == serial && it.waiting.remove(&member.id))
             };
@@ -197,7 +199,7 @@ impl Coordinator {
         if self.handovers.due.get() <= turn.now {
             self.handovers.due.clear();
             self.change_handovers(turn, |_, state| {
-                state.claims.keys().copied().chain(state.requests.keys().map(|key| key.0)).collect()
+                state.own_requests.keys().copied().chain(state.requests.keys().map(|key| key.0)).collect()
             });
         }
     }
@@ -221,15 +223,15 @@ impl Coordinator {
         let (mut asks, mut answers, mut permits) = (Notices::new(), Notices::new(), Vec::new());
         let mut state = self.handovers.state.lock();
         if self.shared.has_expired(turn) {
-            // A claim from an expired turn would miss new holders, or time out before any has answered. Members resend
+            // A request from an expired turn would miss new holders, or time out before any has answered. Members resend
             // their notices.
             return self.handovers.due.wake_at(turn.now);
         }
         for partition in change(turn, &mut state) {
-            self.advance_claim(turn, &mut state, partition, &mut asks, &mut permits);
+            self.advance_request(turn, &mut state, partition, &mut asks, &mut permits);
             self.answer_requests(turn, &mut state, partition, &mut answers);
         }
-        if !(state.claims.is_empty() && state.requests.is_empty()) {
+        if !(state.own_requests.is_empty() && state.requests.is_empty()) {
             let interval = POLL_EVERY.max(POLL_PER_MEMBER * turn.view.members().len() as u32);
             self.handovers.due.wake_at(turn.now + interval + self.shared.local_delay(turn));
         }
@@ -249,9 +251,9 @@ impl Coordinator {
         }
     }
 
-    /// Resends a claim, or takes the lead once no answer is awaited. The waiting writes get their permits before the
+    /// Resends a request, or takes the lead once no answer is awaited. The waiting writes get their permits before the
     /// next member can take over, so every handover makes progress.
-    fn advance_claim(
+    fn advance_request(
         &self,
         turn: &Turn<'_>,
         state: &mut State,
@@ -259,31 +261,32 @@ impl Coordinator {
         asks: &mut Notices,
         permits: &mut Vec<(Token, Permit)>,
     ) {
-        let Some(claim) = state.claims.get_mut(&partition) else { return };
-        let awaited = claim.waiting.iter().copied().filter(|member| self.can_answer(turn, *member));
+        let Some(request) = state.own_requests.get_mut(&partition) else { return };
+        let awaited = request.waiting.iter().copied().filter(|member| self.can_answer(turn, *member));
         let timeout = self.shared.settings.patience.max(2 * turn.suspect_after);
-        if awaited.clone().next().is_some() && turn.now.since(claim.began) < timeout {
-            // The claim ignores the resend budget, because a member that is not asked in time is skipped.
-            if claim.retry.due() + self.shared.local_delay(turn) <= turn.now
-                && claim.retry.take(turn, awaited.clone())
+        if awaited.clone().next().is_some() && turn.now.since(request.began) < timeout {
+            // The request ignores the resend budget, because a member that is not asked in time is skipped.
+            if request.retry.due() + self.shared.local_delay(turn) <= turn.now
+                && request.retry.take(turn, awaited.clone())
             {
                 awaited
-                    .for_each(|member| asks.entry((member, claim.serial)).or_default().extend([partition]));
+                    .for_each(|member| asks.entry((member, request.serial)).or_default().extend([partition]));
             }
             return;
         }
-        for member in claim.waiting.iter().filter(|member| !self.can_answer(turn, **member)) {
+        for member in request.waiting.iter().filter(|member| !self.can_answer(turn, **member)) {
             state.skipped.entry(*member).or_default().extend([partition]);
         }
         turn.outbox.count(Metric::Handovers);
-        let is_failover = self.is_failover(turn, partition, claim);
+        let is_failover = self.is_failover(turn, partition, request);
         let permit = self.leads.acquire(partition, turn.now + self.shared.settings.reply_window, is_failover);
-        permits.extend(claim.writes.iter().map(|token| (*token, permit.clone())));
-        state.claims.remove(&partition);
+        permits.extend(request.writes.iter().map(|token| (*token, permit.clone())));
+        state.own_requests.remove(&partition);
     }
 
-    /// Whether the previous leader may have failed in the middle of a write: a member has not answered the claim, or has just crashed.
-    fn is_failover(&self, turn: &Turn<'_>, partition: u16, claim: &Claim) -> bool {
+    /// Whether the previous leader may have failed in the middle of a write: a member has not answered the request, or has
+    /// just crashed.
+    fn is_failover(&self, turn: &Turn<'_>, partition: u16, request: &LeadershipRequest) -> bool {
         let has_failed = |index: u16| {
             let member = turn.view.member(index);
             let is_only_too_old = turn.is_available(index) && !self.can_answer(turn, member.id);
@@ -294,13 +297,15 @@ impl Coordinator {
         let has_restarted = |index: u16| {
             turn.view.member(index).peer.has_recovered_within(turn.now, self.shared.settings.reply_window)
         };
-        claim.waiting.iter().filter_map(|member| turn.view.index_of(*member)).any(has_failed)
+        request.waiting.iter().filter_map(|member| turn.view.index_of(*member)).any(has_failed)
             || turn.view.other_replicas(partition).any(has_restarted)
     }
 
     fn answer_requests(&self, turn: &Turn<'_>, state: &mut State, partition: u16, answers: &mut Notices) {
-        let own =
-            state.claims.get(&partition).map(|claim| (claim.serial, turn.view.member(turn.view.me()).id));
+        let own = state
+            .own_requests
+            .get(&partition)
+            .map(|request| (request.serial, turn.view.member(turn.view.me()).id));
         let may_answer = |(_, member): &(u16, MemberId), serial: &mut u64| {
             own.is_none_or(|own| (*serial, *member) < own)
                 && (self.leads.hand_over(partition) || inject!(self.shared.replica, handovers_do_not_drain))

@@ -263,17 +263,18 @@ impl Holder {
         Takeover::Done
     }
 
-    /// Replays the writes of failed coordinators in the partitions that a member claims, so that it gets them ahead of the lead.
+    /// Replays the writes of failed coordinators in the partitions that a member asks to lead, so that it gets them before
+    /// it leads.
     /// Returns the partitions that have none left.
-    pub(crate) fn pass_orphans(&self, turn: &mut Turn<'_>, claimed: &PartitionSet) -> PartitionSet {
+    pub(crate) fn pass_orphans(&self, turn: &mut Turn<'_>, requested: &PartitionSet) -> PartitionSet {
         let mut postponed = PartitionSet::default();
         for key in self.shared.replica.witnesses.keys() {
             let partition = Shared::partition_of(turn, &key);
-            if claimed.contains(partition) && self.take_over(turn, &key) == Takeover::Postponed {
+            if requested.contains(partition) && self.take_over(turn, &key) == Takeover::Postponed {
                 postponed.extend([partition]);
             }
         }
-        claimed.iter().filter(|partition| !postponed.contains(*partition)).collect()
+        requested.iter().filter(|partition| !postponed.contains(*partition)).collect()
     }
 
     /// Drops or replays a write that its coordinator will not send. Returns false while a replica may still report a later one.

@@ -40,7 +40,7 @@ pub(super) struct Dead {
 
 /// Partitions that were replayed, with their epochs.
 #[derive(Debug)]
-struct Claim {
+struct RecoveredPartitions {
     partitions: VecMap<u16, Epoch>,
     /// The log offset that must be fsynced before the partitions are claimed; 0 once the claim is proposed.
     offset: u64,
@@ -51,14 +51,14 @@ struct Claim {
 pub(super) struct Recovery {
     pub(super) dead: VecMap<LogId, Dead>,
     pub(super) replay: Option<Replay>,
-    claims: Vec<Claim>,
+    recovered: Vec<RecoveredPartitions>,
     /// Until when this node takes no partitions, after it ran out of memory for one.
     pub(super) is_full_until: Instant,
 }
 
 impl Recovery {
     pub(super) fn is_replaying(&self) -> bool {
-        self.replay.is_some() || !self.claims.is_empty()
+        self.replay.is_some() || !self.recovered.is_empty()
     }
 
     /// Whether this or another member replays a log. One that takes very long must not block re-replication elsewhere.
@@ -141,9 +141,9 @@ impl LogController {
         }
         let is_current =
             |partition: &u16, epoch: &mut Epoch| chains.chains[usize::from(*partition)].epoch <= *epoch;
-        recovery.claims.retain_mut(|claim| {
-            claim.partitions.retain(is_current);
-            !claim.partitions.is_empty()
+        recovery.recovered.retain_mut(|recovered| {
+            recovered.partitions.retain(is_current);
+            !recovered.partitions.is_empty()
         });
         recovery.replay.iter_mut().for_each(|replay| replay.partitions.retain(is_current));
         recovery.replay.take_if(|replay| replay.partitions.is_empty());
@@ -171,7 +171,7 @@ impl LogController {
             control.recovery.replay = self.begin_replay(turn, cloud, &control.recovery, chains, logs);
         }
         self.advance_replay(turn, cloud, control, chains);
-        self.propose_claims(turn, cloud, &mut control.recovery, own);
+        self.propose_recovered(turn, cloud, &mut control.recovery, own);
         let recovery = &control.recovery;
         let is_stuck = |(log, dead): (&LogId, &DeadLog)| {
             recovery.usable(*log, dead).is_none()
@@ -276,14 +276,14 @@ impl LogController {
     ) -> Option<Replay> {
         logs.dead.iter().find_map(|(log, dead)| {
             let (share, plan) = (dead.shares.get(&Some(self.me))?, &recovery.usable(*log, dead)?.plan);
-            let is_claimed = |partition: u16, epoch: Epoch| {
-                recovery.claims.iter().any(|it| it.partitions.get(&partition) == Some(&epoch))
+            let is_recovered = |partition: u16, epoch: Epoch| {
+                recovery.recovered.iter().any(|it| it.partitions.get(&partition) == Some(&epoch))
             };
             let partitions =
                 share.iter().map(|partition| (*partition, chains.chains[usize::from(*partition)].epoch));
             let partitions: VecMap<u16, Epoch> = partitions
                 .filter(|(partition, epoch)| {
-                    !is_claimed(*partition, *epoch) && self.clear_for_replay(turn.now, *partition, *epoch)
+                    !is_recovered(*partition, *epoch) && self.clear_for_replay(turn.now, *partition, *epoch)
                 })
                 .collect();
             (!partitions.is_empty()).then(|| {
@@ -320,7 +320,9 @@ impl LogController {
                     Proposal { partition, epoch, members: Vec::new(), newcomer: None, is_complete: false },
                 );
             }
-            recovery.claims.push(Claim { partitions: std::mem::take(&mut replay.abandoned), offset: 0 });
+            recovery
+                .recovered
+                .push(RecoveredPartitions { partitions: std::mem::take(&mut replay.abandoned), offset: 0 });
             recovery.is_full_until = turn.now + NO_SPACE_PAUSE;
         }
         match recovery.replay.take_if(|_| progress != Progress::Running) {
@@ -332,7 +334,7 @@ impl LogController {
                     format!("backups: replayed {mib:.1} MiB of the log of {master}"),
                 );
                 let offset = cloud.log.request_sync();
-                recovery.claims.push(Claim { partitions: replay.partitions, offset });
+                recovery.recovered.push(RecoveredPartitions { partitions: replay.partitions, offset });
             }
             Some(replay) => {
                 _ = recovery.dead.entry(replay.log).and_modify(|it| it.survey = Survey::default())
@@ -341,22 +343,22 @@ impl LogController {
         }
     }
 
-    fn propose_claims(&self, turn: &mut Turn<'_>, cloud: &RamCloud, recovery: &mut Recovery, own: LogId) {
+    fn propose_recovered(&self, turn: &mut Turn<'_>, cloud: &RamCloud, recovery: &mut Recovery, own: LogId) {
         let durable = cloud.log.durable_offset();
-        for claim in recovery.claims.iter_mut().filter(|it| (1..=durable).contains(&it.offset)) {
-            claim.offset = 0;
-            claim.partitions.retain(|partition, epoch| self.slots.lock(*partition).link.offer(*epoch, 0));
-            for (&partition, &epoch) in &claim.partitions {
+        for recovered in recovery.recovered.iter_mut().filter(|it| (1..=durable).contains(&it.offset)) {
+            recovered.offset = 0;
+            recovered.partitions.retain(|partition, epoch| self.slots.lock(*partition).link.offer(*epoch, 0));
+            for (&partition, &epoch) in &recovered.partitions {
                 let newcomer = Some((self.me, own.since));
                 self.wakeups.propose(
                     turn.now,
                     Proposal { partition, epoch, members: vec![self.me], newcomer, is_complete: true },
                 );
             }
-            turn.outbox.count_many(Metric::PartitionsRecovered, claim.partitions.len() as u64);
+            turn.outbox.count_many(Metric::PartitionsRecovered, recovered.partitions.len() as u64);
             let text = format!(
                 "backups: {} recovered partitions are fsynced on this node's backups",
-                claim.partitions.len()
+                recovered.partitions.len()
             );
             turn.outbox.say(Level::Info, "recovery-durable", text);
         }
