@@ -161,7 +161,7 @@ pub struct Bugs {
     pub outdated_directory_is_trusted: bool,
     /// A copy keeps its receipts although it has lost values.
     pub losses_keep_receipts: bool,
-    /// Equal tallies give a receipt although they began at different times.
+    /// Equal running checksums give a receipt although they began at different times.
     pub equal_tallies_prove_receipts: bool,
     /// A full node collects the tombstones of expired items although an absent member has no receipts.
     pub expiries_need_no_receipts: bool,

@@ -220,7 +220,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     fn write(&self, partition: u16, key: &Key, record: &Record<'_>, may_use_reserve: bool) -> Written;
 
     /// Stores a record of a partition transfer if it is newer. It may use the reserve, and is not
-    /// [reported as late](Self::seal).
+    /// [reported as late](Self::close_checkpoint).
     fn write_copy(&self, partition: u16, key: &Key, record: &Record<'_>) -> Written;
 
     /// Like [`write`](Self::write), but does nothing if `is_cancelled`. That runs under the key's lock, and may not call the engine.
@@ -233,15 +233,16 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Option<Written>;
 
-    /// Seals a checkpoint: a value stored from now on is late if its version precedes the checkpoint. Returns the
+    /// Closes a checkpoint: a value stored from now on is late if its version precedes the checkpoint. Returns the
     /// partitions that have stored late values since the last call.
-    fn seal(&self, checkpoint: running_checksum::Checkpoint) -> running_checksum::Arrivals;
+    fn close_checkpoint(&self, checkpoint: running_checksum::Checkpoint) -> running_checksum::Arrivals;
 
-    /// A partition's tally, which starts with the first call.
-    fn tally(&self, partition: u16) -> running_checksum::Tally;
+    /// A partition's running checksum, which starts with the first call.
+    fn checksum(&self, partition: u16) -> running_checksum::RunningChecksum;
 
-    /// Resets a partition's tally to its current digest. Call it after the partition has lost values that nothing supersedes.
-    fn restart_tally(&self, partition: u16);
+    /// Resets a partition's running checksum to its current digest. Call it after the partition has lost values that
+    /// nothing supersedes.
+    fn restart_checksum(&self, partition: u16);
 
     /// Checks, versions and writes a record atomically; `None` if the precondition declined. The precondition runs under
     /// the key's lock, and may call no engine method but [`is_short`](Self::is_short).

@@ -176,16 +176,16 @@ impl Retention {
         absent
     }
 
-    /// The version time from which a member may have values that no receipt covers. Tallies say nothing about the values that it
-    /// has as a fallback replica.
+    /// The version time from which a member may have values that no receipt covers. Running checksums say nothing about the
+    /// values that it has as a fallback replica.
     fn uncovered_from(
         &self,
         cover: Option<(Checkpoint, bool)>,
         contact: Instant,
         may_be_fallback: bool,
     ) -> u64 {
-        let is_tallied = cover.is_some_and(|(_, is_whole)| is_whole) && !may_be_fallback;
-        let margin = if is_tallied { HINT_AGE_MAX } else { DEPARTURE_MARGIN }
+        let is_checksummed = cover.is_some_and(|(_, is_whole)| is_whole) && !may_be_fallback;
+        let margin = if is_checksummed { HINT_AGE_MAX } else { DEPARTURE_MARGIN }
             + REFRESH_AGE_MAX * self.replica.eviction.is_on().into();
         (contact - margin).as_nanos().min(cover.map_or(u64::MAX, |(until, _)| until.time()))
     }

@@ -155,8 +155,8 @@ struct State {
     /// No pull begins before this time, because many hints are still arriving.
     awaits_hints_until: Instant,
     next_ticket: u64,
-    /// The last sealed checkpoint, and the first one that covered every stored value then.
-    sealed: Checkpoint,
+    /// The last closed checkpoint, and the first one that covered every stored value then.
+    closed: Checkpoint,
     needed: Checkpoint,
     /// Pulls that are waiting to start.
     pulls_waiting: usize,
@@ -222,7 +222,7 @@ impl AntiEntropy {
                 partner.follow(turn.view.member(index).peer.generation());
                 if std::mem::take(&mut partner.has_restarted) || !turn.is_usable(index) {
                     partner.note_absent(local, turn.now);
-                    partner.tallying.was_apart = true;
+                    partner.checksum_exchange.was_apart = true;
                 }
                 partner.postponed_until.take_if(|_| status_of(turn, index).full);
                 if !turn.view.is_up(index) {
@@ -232,7 +232,7 @@ impl AntiEntropy {
         }
         state.follow_basis(local, turn);
         state.follow_absence(local);
-        state.seal(local, turn);
+        state.close_checkpoint(local, turn);
         if HOUSEKEEPING_EVERY <= turn.now.since(state.housekept_at) {
             state.housekept_at = housekeeping_began(turn);
             state.find_leftovers(local, turn);
@@ -260,7 +260,7 @@ impl AntiEntropy {
             state.resume_pulls(local, turn);
             state.begin_scans(local, turn);
             state.begin_pulls(local, turn);
-            state.send_tallies(local, turn);
+            state.send_checksums(local, turn);
         }
         // A node that has withdrawn and given up its place may never finish a sync, and serves nothing.
         let is_out = local.states.condition().is_ejected()
@@ -406,7 +406,7 @@ impl State {
         self.since = None;
         self.make_items(local, turn);
         if new_gap {
-            self.partners.values_mut().for_each(|partner| partner.tallying.was_apart = true);
+            self.partners.values_mut().for_each(|partner| partner.checksum_exchange.was_apart = true);
             let others = (0..turn.view.partitions()).filter(|partition| !self.owned.contains(partition));
             others.for_each(|partition| local.states.release(round, partition));
         }
@@ -429,7 +429,7 @@ impl State {
                 let partner = self.partners.entry(member).or_default();
                 if known.is_none() && self.owned.contains(&partition) {
                     // A former replica's receipts must be inherited before it drops the partition.
-                    partner.tallying.next_round = Checkpoint::ZERO;
+                    partner.checksum_exchange.next_round = Checkpoint::ZERO;
                 }
                 partner.items.insert(partition, item);
                 partner.due = Instant::ZERO;

@@ -1,7 +1,7 @@
 //! Receipts: the proof that a copy of a partition has had the values of another. See "Life of a deleted key" in
 //! docs/internals/repair.md.
 //!
-//! A *copy* is one partition in one process, from the start or the last loss of a value to the next. A node *seals* a
+//! A *copy* is one partition in one process, from the start or the last loss of a value to the next. A node *closes* a
 //! [`Checkpoint`] every second. Another member takes a receipt for it once [anti-entropy](super::anti_entropy) has shown that it
 //! has all values that the checkpoint covers, and inherits that copy's own receipts.
 //!
@@ -17,7 +17,7 @@ mod table;
 #[cfg(test)]
 pub(super) mod tests;
 
-pub use report::{Purpose, STATEMENT_BYTES_MAX, Statement, Wrapped};
+pub use report::{Purpose, REPORT_BYTES_MAX, ReceiptReport, Wrapped};
 pub use stored::{ReplayedReceipts, annex_of, salvage_note};
 
 use super::journal::Journal;
@@ -49,16 +49,16 @@ impl CopyId {
 #[derive(Debug)]
 pub struct Receipts {
     /// `None` in strict mode, which keeps none. Locked after anti-entropy and before the engine.
-    book: Option<Mutex<Book>>,
+    state: Option<Mutex<ReceiptState>>,
     engine: Arc<dyn Engine>,
     journal: Arc<Journal>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct ReceiptState {
     /// The ID with which all copies of this process start.
     run: CopyId,
-    sealed: Checkpoint,
+    closed: Checkpoint,
     /// The first checkpoint that covers every stored value.
     needed: Checkpoint,
     /// See [`Receipts::untracked_until`].
@@ -70,7 +70,7 @@ struct Book {
     loads: Vec<Loads>,
     /// The copies whose current ID another member may know.
     published: PartitionSet,
-    /// The sealed checkpoint in the log; `None` until the log has this process's state.
+    /// The closed checkpoint in the log; `None` until the log has this process's state.
     logged: Option<Checkpoint>,
 }
 
@@ -85,7 +85,7 @@ pub struct Match {
     pub theirs: CopyId,
 }
 
-impl Book {
+impl ReceiptState {
     fn lineage(&self, partition: u16) -> &Lineage {
         &self.lineages[usize::from(partition)]
     }
@@ -111,149 +111,154 @@ impl Book {
 impl Receipts {
     /// Keeps no receipts until [`Self::kept`].
     pub(super) fn new(engine: Arc<dyn Engine>, journal: Arc<Journal>) -> Self {
-        Self { book: None, engine, journal }
+        Self { state: None, engine, journal }
     }
 
     /// Begins with the state of an empty node.
     pub(super) fn kept(self, partitions: u16, seed: u64) -> Self {
         let run = CopyId(xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()));
         let lineage = Arc::new(Lineage::new(run));
-        let book = Book {
+        let state = ReceiptState {
             run,
             lineages: vec![lineage; partitions.into()],
             loads: vec![Loads::NONE; partitions.into()],
-            ..Book::default()
+            ..ReceiptState::default()
         };
-        Self { book: Some(Mutex::new(book)), ..self }
+        Self { state: Some(Mutex::new(state)), ..self }
     }
 
     pub(super) fn are_kept(&self) -> bool {
-        self.book.is_some()
+        self.state.is_some()
     }
 
-    fn book(&self) -> Option<MutexGuard<'_, Book>> {
-        self.book.as_ref().map(Mutex::lock)
+    fn state(&self) -> Option<MutexGuard<'_, ReceiptState>> {
+        self.state.as_ref().map(Mutex::lock)
     }
 
-    /// Locks the book, seals it at least up to `checkpoint`, and adds the engine's new late values to the lineages.
+    /// Locks the state, closes the checkpoints at least up to `checkpoint`, and adds the engine's new late values to the
+    /// lineages.
     /// `None` if no receipts are kept.
-    fn sealed_book(&self, checkpoint: Checkpoint) -> Option<MutexGuard<'_, Book>> {
-        let mut book = self.book()?;
-        let (before, mut changed) = (book.sealed, Vec::new());
-        book.sealed = before.max(checkpoint);
-        let arrivals = self.engine.seal(book.sealed);
-        book.needed = book.needed.max(arrivals.newest.plus(1));
+    fn state_closed_at(&self, checkpoint: Checkpoint) -> Option<MutexGuard<'_, ReceiptState>> {
+        let mut state = self.state()?;
+        let (before, mut changed) = (state.closed, Vec::new());
+        state.closed = before.max(checkpoint);
+        let arrivals = self.engine.close_checkpoint(state.closed);
+        state.needed = state.needed.max(arrivals.newest.plus(1));
         for (partition, oldest) in arrivals.late {
-            book.needed = book.needed.max(before.plus(1));
-            changed
-                .extend(book.change(partition, |it| it.note_late(before, oldest, None)).then_some(partition));
+            state.needed = state.needed.max(before.plus(1));
+            changed.extend(
+                state.change(partition, |it| it.note_late(before, oldest, None)).then_some(partition),
+            );
         }
         // The engine has logged the late values too, so that their bounds survive one damaged batch.
-        self.log_lineages(&mut book, &changed);
-        Some(book)
+        self.log_lineages(&mut state, &changed);
+        Some(state)
     }
 
-    /// Seals a checkpoint. Returns the last sealed one, and the first that covers every stored value. The caller must exclude
+    /// Closes a checkpoint. Returns the last closed one, and the first that covers every stored value. The caller must exclude
     /// [transfers](Self::expect_copies).
-    pub(super) fn seal(&self, checkpoint: Checkpoint) -> (Checkpoint, Checkpoint) {
-        let Some(mut book) = self.sealed_book(checkpoint) else { return Default::default() };
-        self.log_seal(&mut book);
-        (book.sealed, book.needed)
+    pub(super) fn close_checkpoint(&self, checkpoint: Checkpoint) -> (Checkpoint, Checkpoint) {
+        let Some(mut state) = self.state_closed_at(checkpoint) else { return Default::default() };
+        self.log_checkpoint(&mut state);
+        (state.closed, state.needed)
     }
 
-    /// A copy's ID, and its tally at a checkpoint.
-    pub(super) fn tally(&self, partition: u16, checkpoint: Checkpoint) -> (CopyId, Option<u64>) {
-        let read = |book: MutexGuard<'_, Book>| {
-            (book.lineage(partition).copy(), self.tally_with_loads(&book, partition, checkpoint))
+    /// A copy's ID, and its running checksum at a checkpoint.
+    pub(super) fn checksum(&self, partition: u16, checkpoint: Checkpoint) -> (CopyId, Option<u64>) {
+        let read = |state: MutexGuard<'_, ReceiptState>| {
+            (state.lineage(partition).copy(), self.checksum_with_loads(&state, partition, checkpoint))
         };
-        self.book().map(read).unwrap_or_default()
+        self.state().map(read).unwrap_or_default()
     }
 
-    /// Takes receipts for the copies that have had no loss since their comparison, and inherits those of a statement.
+    /// Takes receipts for the copies that have had no loss since their comparison, and inherits those of a report.
     /// `is_fallback` says whether the member holds a partition only in place of a replica.
     pub(super) fn take_receipts(
         &self,
         matches: &[Match],
         until: Checkpoint,
-        statement: Option<&Statement>,
+        report: Option<&ReceiptReport>,
         is_fallback: &dyn Fn(u16) -> bool,
     ) {
-        let Some(mut book) = self.book() else { return };
-        let valid: Vec<_> = matches.iter().filter(|it| book.lineage(it.partition).copy() == it.own).collect();
+        let Some(mut state) = self.state() else { return };
+        let valid: Vec<_> =
+            matches.iter().filter(|it| state.lineage(it.partition).copy() == it.own).collect();
         self.note_loads(
-            &mut book,
-            valid.iter().filter_map(|it| Some((it.partition, statement?.loads(it.partition)?))),
+            &mut state,
+            valid.iter().filter_map(|it| Some((it.partition, report?.loads(it.partition)?))),
         );
         let mut new = Table::default();
         valid.iter().for_each(|it| new.insert(it.partition, it.theirs, until, is_fallback(it.partition)));
-        if let Some(statement) = statement {
-            new.0.extend(statement.receipts_for(valid.iter().map(|it| it.partition)).limited_to(until));
-            book.untracked_until = book.untracked_until.max(statement.untracked_until());
+        if let Some(report) = report {
+            new.0.extend(report.receipts_for(valid.iter().map(|it| it.partition)).limited_to(until));
+            state.untracked_until = state.untracked_until.max(report.untracked_until());
         }
-        new.0.retain(|row| book.table.raise(row.clone()));
-        book.untracked_until = book.untracked_until.max(book.table.trim());
+        new.0.retain(|row| state.table.raise(row.clone()));
+        state.untracked_until = state.untracked_until.max(state.table.trim());
         if !new.0.is_empty() {
-            self.log_if_room(&mut book, &Note::Raised(new));
+            self.log_if_room(&mut state, &Note::Raised(new));
         }
     }
 
     /// Voids the receipts of some partitions, and runs `lose` under the same lock. `lose` drops values that no write,
     /// delete, expiry or flush has removed.
     pub(super) fn losing(&self, partitions: impl Iterator<Item = u16>, lose: impl FnOnce()) {
-        let Some(mut book) = self.book().filter(|_| !inject!(self.journal, losses_keep_receipts)) else {
+        let Some(mut state) = self.state().filter(|_| !inject!(self.journal, losses_keep_receipts)) else {
             return lose();
         };
-        let partitions = partitions.take_while(|it| book.partitions().contains(it));
+        let partitions = partitions.take_while(|it| state.partitions().contains(it));
         let losses: Vec<_> =
-            partitions.map(|it| (it, book.published.contains(it).then_some(book.sealed))).collect();
+            partitions.map(|it| (it, state.published.contains(it).then_some(state.closed))).collect();
         let set: PartitionSet = losses.iter().map(|(partition, _)| *partition).collect();
         for &(partition, until) in &losses {
-            book.change(partition, |lineage| lineage.note_loss(until));
+            state.change(partition, |lineage| lineage.note_loss(until));
         }
-        book.published.remove_all(&set);
-        book.table.void(&set);
+        state.published.remove_all(&set);
+        state.table.void(&set);
         if !losses.is_empty() {
             self.log_note(&Note::Lost(losses.clone()));
         }
         lose();
-        losses.into_iter().for_each(|(partition, _)| self.engine.restart_tally(partition));
+        losses.into_iter().for_each(|(partition, _)| self.engine.restart_checksum(partition));
     }
 
     /// The part of [`Self::expect_copies`] that must precede all pages that are stored in parallel.
-    pub(super) fn seal_for_copies(&self, source: &Statement) {
-        drop(self.sealed_book(source.checkpoint()));
+    pub(super) fn close_checkpoint_for_copies(&self, source: &ReceiptReport) {
+        drop(self.state_closed_at(source.checkpoint()));
     }
 
     /// Accounts for a page of a transfer, before its records are [stored](super::Replica::store_copy). `None` if it is invalid.
-    pub(super) fn expect_copies(&self, page: &[u8], source: Option<&Statement>) -> Option<()> {
+    pub(super) fn expect_copies(&self, page: &[u8], source: Option<&ReceiptReport>) -> Option<()> {
         let mut oldest: VecMap<u16, Checkpoint> = VecMap::new();
         transfer::records(page, |record| {
             let known = oldest.entry(record.partition).or_insert(Checkpoint::MAX);
             *known = record.value.map_or(*known, |_| Checkpoint::before(record.version.time).min(*known));
         })?;
-        let Some(mut book) = self.sealed_book(source.map_or(Checkpoint::ZERO, Statement::checkpoint)) else {
+        let Some(mut state) =
+            self.state_closed_at(source.map_or(Checkpoint::ZERO, ReceiptReport::checkpoint))
+        else {
             return Some(());
         };
-        oldest.keys().all(|partition| book.partitions().contains(partition)).then_some(())?;
-        let (sealed, mut changed) = (book.sealed, Vec::new());
-        oldest.retain(|_, oldest| *oldest < sealed);
-        self.inherit_loads(&mut book, source, oldest.keys().copied());
+        oldest.keys().all(|partition| state.partitions().contains(partition)).then_some(())?;
+        let (closed, mut changed) = (state.closed, Vec::new());
+        oldest.retain(|_, oldest| *oldest < closed);
+        self.inherit_loads(&mut state, source, oldest.keys().copied());
         for (partition, oldest) in oldest {
             let source = source
-                .filter(|it| book.shares_loads_with(it, partition))
+                .filter(|it| state.shares_loads_with(it, partition))
                 .and_then(|it| it.lineage(partition));
-            let differs = book.change(partition, |lineage| {
-                lineage.note_late(sealed, oldest, source);
+            let differs = state.change(partition, |lineage| {
+                lineage.note_late(closed, oldest, source);
                 if let Some(source) = source.filter(|source| !lineage.descends_from(source))
                     && let Some(until) = self.oldest_value_after(partition, oldest)
                 {
-                    lineage.inherit(source, until.min(sealed));
+                    lineage.inherit(source, until.min(closed));
                 }
             });
-            book.needed = book.needed.max(sealed.plus(1));
+            state.needed = state.needed.max(closed.plus(1));
             changed.extend(differs.then_some(partition));
         }
-        self.log_lineages(&mut book, &changed);
+        self.log_lineages(&mut state, &changed);
         Some(())
     }
 
@@ -274,22 +279,22 @@ impl Receipts {
     }
 
     /// The checkpoint before which a member has had every value that this node has stored so far; `None` if it has no receipt.
-    pub(super) fn covered_by(&self, partition: u16, theirs: &Statement) -> Option<Checkpoint> {
-        self.sealed_book(Checkpoint::ZERO)?.lineage(partition).covered_by(theirs.receipts(partition))
+    pub(super) fn covered_by(&self, partition: u16, theirs: &ReceiptReport) -> Option<Checkpoint> {
+        self.state_closed_at(Checkpoint::ZERO)?.lineage(partition).covered_by(theirs.receipts(partition))
     }
 
     /// The checkpoint before which this node has had every value of the member's copy; `None` if no local receipt applies.
-    pub(super) fn covers(&self, partition: u16, theirs: &Statement) -> Option<Checkpoint> {
-        let book = self.book()?;
+    pub(super) fn covers(&self, partition: u16, theirs: &ReceiptReport) -> Option<Checkpoint> {
+        let state = self.state()?;
         theirs
             .lineage(partition)?
-            .covered_by(book.table.of(partition).chain([(book.lineage(partition).copy(), book.sealed)]))
+            .covered_by(state.table.of(partition).chain([(state.lineage(partition).copy(), state.closed)]))
     }
 
     /// The version time before which a partition has received no value since this cluster time.
     pub(super) fn unchanged_since(&self, partition: u16, time: u64) -> u64 {
-        let Some(book) = self.sealed_book(Checkpoint::ZERO) else { return time };
-        let bound = |since| Some(book.lineage(partition).unchanged_since(since)).filter(|it| *it < since);
+        let Some(state) = self.state_closed_at(Checkpoint::ZERO) else { return time };
+        let bound = |since| Some(state.lineage(partition).unchanged_since(since)).filter(|it| *it < since);
         // Only the next checkpoint reveals a late value between the previous one and `time`.
         let previous = Checkpoint::before(time);
         [previous.plus(1), previous].into_iter().filter_map(bound).map(Checkpoint::time).fold(time, u64::min)
@@ -298,36 +303,36 @@ impl Receipts {
     /// The checkpoint before which these receipts for another copy cover its values, if it has had the same late values as the
     /// local copy. Each receipt is a partition with its checkpoint.
     pub(super) fn estimate_cover(&self, receipts: &[(u16, Checkpoint)]) -> Option<Checkpoint> {
-        let book = self.sealed_book(Checkpoint::ZERO)?;
-        receipts.iter().map(|(partition, until)| book.lineage(*partition).unchanged_since(*until)).min()
+        let state = self.state_closed_at(Checkpoint::ZERO)?;
+        receipts.iter().map(|(partition, until)| state.lineage(*partition).unchanged_since(*until)).min()
     }
 
     /// The partitions for which this node has any receipt, or from which another copy may descend.
     #[must_use]
     pub fn receipted(&self) -> PartitionSet {
-        let Some(book) = self.book() else { return PartitionSet::default() };
-        let mut partitions = book.published.clone();
-        book.table.0.iter().for_each(|row| partitions.add_all(&row.partitions));
+        let Some(state) = self.state() else { return PartitionSet::default() };
+        let mut partitions = state.published.clone();
+        state.table.0.iter().for_each(|row| partitions.add_all(&row.partitions));
         partitions
     }
 
     /// Values may have been replicated without a receipt until this checkpoint: by an older release, or so long ago that the
     /// receipt was dropped.
     pub(crate) fn untracked_until(&self) -> Checkpoint {
-        self.book().map_or(Checkpoint::ZERO, |book| book.untracked_until)
+        self.state().map_or(Checkpoint::ZERO, |state| state.untracked_until)
     }
 
     pub(super) fn note_untracked(&self, until: Checkpoint) {
-        if let Some(mut book) = self.book() {
-            book.untracked_until = book.untracked_until.max(until);
+        if let Some(mut state) = self.state() {
+            state.untracked_until = state.untracked_until.max(until);
         }
     }
 
     /// Frees the history before a checkpoint, since which all members have been in sync.
     pub(super) fn forget_lineages(&self, before: Checkpoint) {
-        let Some(mut book) = self.book() else { return };
-        for partition in book.partitions() {
-            book.change(partition, |lineage| lineage.forget_before(before));
+        let Some(mut state) = self.state() else { return };
+        for partition in state.partitions() {
+            state.change(partition, |lineage| lineage.forget_before(before));
         }
     }
 }

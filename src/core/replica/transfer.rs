@@ -7,7 +7,7 @@
 //! Invariant: a partition ends as [`Outcome::Complete`] only if its listing reached the end and no record was refused.
 
 use super::Replica;
-use super::receipts::{Match, Purpose, Statement, Wrapped};
+use super::receipts::{Match, Purpose, ReceiptReport, Wrapped};
 use super::recent::{self, RecentPass};
 use crate::ids::{Form, RequestKey};
 use crate::outbox::ColdRead;
@@ -63,7 +63,7 @@ pub struct Transfer {
     deleted_until: u64,
     /// The source still has a value whose key was deleted here.
     pub has_deleted_values: bool,
-    /// The two copies and the local tally when the pull began; `None` once the source has had a loss.
+    /// The two copies and the local running checksum when the pull began; `None` once the source has had a loss.
     began: Option<(Match, Option<u64>)>,
 }
 
@@ -73,10 +73,10 @@ pub struct Pull {
     partitions: VecMap<u16, Transfer>,
     /// The source runs a release that pages its listings.
     is_paged: bool,
-    /// The source sends a statement with each response. `first` holds the first one, and `latest` the most recent after it.
-    has_statements: bool,
-    first: Option<Statement>,
-    latest: Option<Statement>,
+    /// The source sends a receipt report with each response. `first` holds the first one, and `latest` the most recent after it.
+    has_reports: bool,
+    first: Option<ReceiptReport>,
+    latest: Option<ReceiptReport>,
     /// Partitions and their leaves to stream, and then those to list.
     to_stream: VecDeque<(u16, u32)>,
     to_list: VecDeque<(u16, u32)>,
@@ -117,7 +117,7 @@ impl Pull {
     }
 
     /// Keeps the pull from copying back what this node has collected up to `purged_until`. `copied_until` is the version time up
-    /// to which it has had all records that the source holds of a partition. With statements, receipts decide that instead.
+    /// to which it has had all records that the source holds of a partition. With reports, receipts decide that instead.
     pub fn skip_deleted(&mut self, purged_until: u64, copied_until: impl Fn(u16) -> Option<u64>) {
         self.purged_until = purged_until;
         for (partition, transfer) in &mut self.partitions {
@@ -126,9 +126,9 @@ impl Pull {
         }
     }
 
-    /// Asks for a statement with each response, and returns the new first request.
-    pub fn with_statements(&mut self, first_request: &[u8]) -> Vec<u8> {
-        self.has_statements = true;
+    /// Asks for a report with each response, and returns the new first request.
+    pub fn with_reports(&mut self, first_request: &[u8]) -> Vec<u8> {
+        self.has_reports = true;
         self.wrap(Purpose::Compare, first_request)
     }
 
@@ -136,24 +136,25 @@ impl Pull {
         Wrapped { purpose, partitions: self.partitions.keys().copied().collect(), request }.encode()
     }
 
-    /// Takes the statement off a response.
-    fn take_statement<'a>(&mut self, replica: &Replica, response: &'a [u8]) -> Option<&'a [u8]> {
-        let (statement, rest) = Statement::take_from(response)?;
+    /// Takes the report off a response.
+    fn take_report<'a>(&mut self, replica: &Replica, response: &'a [u8]) -> Option<&'a [u8]> {
+        let (report, rest) = ReceiptReport::take_from(response)?;
         for (&partition, transfer) in &mut self.partitions {
-            let theirs = statement.copy(partition)?;
+            let theirs = report.copy(partition)?;
             if self.first.is_none() {
-                let (own, tally) = replica.receipts.tally(partition, statement.checkpoint());
-                transfer.began = Some((Match { partition, own, theirs }, tally));
+                let (own, checksum) = replica.receipts.checksum(partition, report.checkpoint());
+                transfer.began = Some((Match { partition, own, theirs }, checksum));
             }
             transfer.began.take_if(|(began, _)| began.theirs != theirs);
             transfer.deleted_until =
-                replica.receipts.covers(partition, &statement).map_or(0, |it| it.time().saturating_sub(1));
+                replica.receipts.covers(partition, &report).map_or(0, |it| it.time().saturating_sub(1));
         }
-        *(if self.first.is_none() { &mut self.first } else { &mut self.latest }) = Some(statement);
+        *(if self.first.is_none() { &mut self.first } else { &mut self.latest }) = Some(report);
         Some(rest)
     }
 
-    /// At the end, takes a receipt for each partition that was copied whole. `each` gets it with the source's tally and the local one.
+    /// At the end, takes a receipt for each partition that was copied whole. `each` gets it with the source's running
+    /// checksum and the local one.
     pub fn take_receipts(
         &self,
         replica: &Replica,
@@ -164,12 +165,13 @@ impl Pull {
         let whole =
             self.partitions.values().filter(|it| it.outcome == Outcome::Complete && !it.has_wiped_values);
         let mut matches = Vec::new();
-        for (found, tally_before) in whole.filter_map(|transfer| transfer.began) {
-            let tally = replica.receipts.tally(found.partition, first.checkpoint()).1.or(tally_before);
+        for (found, checksum_before) in whole.filter_map(|transfer| transfer.began) {
+            let checksum =
+                replica.receipts.checksum(found.partition, first.checkpoint()).1.or(checksum_before);
             each(
                 found,
                 first.checkpoint(),
-                first.sums(found.partition).and_then(|(_, theirs)| theirs.zip(tally)),
+                first.sums(found.partition).and_then(|(_, theirs)| theirs.zip(checksum)),
             );
             matches.push(found);
         }
@@ -188,19 +190,19 @@ impl Pull {
         self.to_stream.front().filter(|_| self.cursor != 0).map(|(partition, _)| *partition)
     }
 
-    /// Seals the checkpoint that a page of records calls for. Nothing may do that while other pulls store theirs.
+    /// Closes the checkpoint that a page of records calls for. Nothing may do that while other pulls store theirs.
     pub fn prepare(&self, replica: &Replica, response: &[u8]) {
-        if self.has_statements
+        if self.has_reports
             && matches!(self.stage, Stage::Stream | Stage::Records)
-            && let Some((statement, _)) = Statement::take_from(response)
+            && let Some((report, _)) = ReceiptReport::take_from(response)
         {
-            replica.receipts.seal_for_copies(&statement);
+            replica.receipts.close_checkpoint_for_copies(&report);
         }
     }
 
     /// Processes the response to the last request.
     pub fn on_answer(&mut self, replica: &Replica, bytes: &[u8]) -> Step {
-        let body = if self.has_statements { self.take_statement(replica, bytes) } else { Some(bytes) };
+        let body = if self.has_reports { self.take_report(replica, bytes) } else { Some(bytes) };
         let Some(bytes) = body else { return Step::Broken };
         let taken = match self.stage {
             Stage::Digests => self.take_digests(replica, bytes),
@@ -215,7 +217,7 @@ impl Pull {
     pub fn next_step(&mut self, replica: &Replica) -> Step {
         match self.plan_step(replica) {
             Step::Done if self.recent.is_some() => Step::Ask(self.begin_again()),
-            Step::Ask(request) if self.has_statements => Step::Ask(self.wrap(Purpose::Copy, &request)),
+            Step::Ask(request) if self.has_reports => Step::Ask(self.wrap(Purpose::Copy, &request)),
             step => step,
         }
     }
@@ -225,7 +227,7 @@ impl Pull {
         (self.recent, self.first, self.stage) = (None, None, Stage::Digests);
         self.partitions.values_mut().for_each(|transfer| transfer.outcome = Outcome::Complete);
         let request = Summary::request(&self.partitions.keys().copied().collect::<Vec<_>>());
-        if self.has_statements { self.wrap(Purpose::Compare, &request) } else { request }
+        if self.has_reports { self.wrap(Purpose::Compare, &request) } else { request }
     }
 
     fn plan_step(&mut self, replica: &Replica) -> Step {
@@ -433,7 +435,7 @@ impl Pull {
     /// source is told to prune. Behind one cut link, neither of the two nodes may have noticed an absence.
     fn was_deleted(&mut self, replica: &Replica, partition: u16, key: &Key, time: u64) -> bool {
         let Some(transfer) = self.partitions.get_mut(&partition) else { return false };
-        let has_tombstone = |source: &Statement| {
+        let has_tombstone = |source: &ReceiptReport| {
             let retained = replica.retained.of(key.as_bytes());
             time < retained.time
                 && !source.may_have_loaded_since(partition, key, retained.at)

@@ -28,7 +28,7 @@ passes! {
     no_receipt_covers_a_late_value: "receipt_late_values",
     a_new_replica_inherits_receipts: "receipt_new_voucher",
     a_copy_inherits_its_lineage: "receipt_new_asker",
-    different_tallies_give_no_receipt: "receipt_cut_link",
+    different_checksums_give_no_receipt: "receipt_cut_link",
     receipts_advance_under_steady_writes: "receipt_under_steady_writes",
     a_deleted_value_is_not_copied_back: "receipt_missed_tombstone",
 }

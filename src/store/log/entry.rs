@@ -151,7 +151,7 @@ pub enum Entry<'a> {
         /// The partition of its key.
         partition: u16,
         /// The last checkpoint for which receipts may exist.
-        sealed: u32,
+        closed: u32,
         /// The checkpoint before its version.
         after: u32,
     },
@@ -239,9 +239,9 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(note);
                 (RECEIPTS, OPTIONAL)
             }
-            Self::LateValue { partition, sealed, after } => {
+            Self::LateValue { partition, closed, after } => {
                 out.extend_from_slice(&partition.to_le_bytes());
-                out.extend([sealed, after].into_iter().flat_map(u32::to_le_bytes));
+                out.extend([closed, after].into_iter().flat_map(u32::to_le_bytes));
                 (LATE_VALUE, OPTIONAL)
             }
             Self::Floor { time } => {
@@ -361,8 +361,8 @@ impl<'a> Entry<'a> {
 
     fn decode_late_value(fields: &mut &'a [u8]) -> Option<Self> {
         let partition = u16::from_le_bytes(take(fields)?);
-        let [sealed, after] = [take(fields)?, take(fields)?].map(u32::from_le_bytes);
-        Some(Self::LateValue { partition, sealed, after })
+        let [closed, after] = [take(fields)?, take(fields)?].map(u32::from_le_bytes);
+        Some(Self::LateValue { partition, closed, after })
     }
 
     fn decode_unreplicated(fields: &mut &'a [u8]) -> Option<Self> {
@@ -454,7 +454,7 @@ mod tests {
             Entry::Floor { time: 3 },
             Entry::Unreplicated { skipping: [1, 4], sole: [2, 3] },
             Entry::Receipts { note: b"note" },
-            Entry::LateValue { partition: 1, sealed: 3, after: 2 },
+            Entry::LateValue { partition: 1, closed: 3, after: 2 },
             Entry::StrictNote { note: &[5; 28] },
             Entry::Number { partition: 1, request: RequestKey(2), time: 3, number: 4 },
             record(key(b"k"), value(b""), Form::Plain),

@@ -27,7 +27,7 @@ pub use tiered::Tiered;
 
 use super::chunks::Chunks;
 use super::digest::Digest;
-use super::running_checksum::{Arrivals, Checkpoint, Tally};
+use super::running_checksum::{Arrivals, Checkpoint, RunningChecksum};
 use super::{
     Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition, Record,
     Scan, Tombstone, Usage, Visitor, Written,
@@ -196,20 +196,22 @@ impl Engine for Ram {
         Some(shard.write(place, key, old, record, limit(may_use_reserve), &self.shards))
     }
 
-    fn seal(&self, checkpoint: Checkpoint) -> Arrivals {
+    fn close_checkpoint(&self, checkpoint: Checkpoint) -> Arrivals {
         let mut arrivals = Arrivals::default();
-        self.shards.iter().for_each(|shard| shard.lock().seal(checkpoint, self.shards.len(), &mut arrivals));
+        self.shards
+            .iter()
+            .for_each(|shard| shard.lock().close_checkpoint(checkpoint, self.shards.len(), &mut arrivals));
         arrivals
     }
 
-    fn tally(&self, partition: u16) -> Tally {
+    fn checksum(&self, partition: u16) -> RunningChecksum {
         let (shard, slot) = self.place(partition);
-        shard.lock().tally(slot)
+        shard.lock().checksum(slot)
     }
 
-    fn restart_tally(&self, partition: u16) {
+    fn restart_checksum(&self, partition: u16) {
         let (shard, slot) = self.place(partition);
-        shard.lock().restart_tally(slot);
+        shard.lock().restart_checksum(slot);
     }
 
     fn write_if(

@@ -1,16 +1,16 @@
 //! Sums of the values that a partition has received, by which replicas prove that they got the same writes.
 //!
-//! [Digests](super::digest) differ while any write is in flight. A tally counts only the versions before a recent
+//! [Digests](super::digest) differ while any write is in flight. A running checksum counts only the versions before a recent
 //! [`Checkpoint`], and never subtracts a value, so writes in flight, expiry and tombstone GC do not disturb it.
 //!
-//! Invariant: if the tallies of two copies have grown by the same amount, each has stored or superseded every value that the
-//! other has received meanwhile.
+//! Invariant: if the running checksums of two copies have grown by the same amount, each has stored or superseded every
+//! value that the other has received meanwhile.
 
 use serde::{Deserialize, Serialize};
 
 /// Checkpoints are 2^this nanoseconds apart, which is 1.07 s.
 const INTERVAL_LOG2: u32 = 30;
-/// The number of recent checkpoints for which a tally keeps its sum.
+/// The number of recent checkpoints for which a running checksum keeps its sum.
 const RECENT: usize = 6;
 
 /// A point in cluster time. It covers all earlier versions.
@@ -49,18 +49,18 @@ impl Checkpoint {
     }
 }
 
-/// The tally of one partition, in one cache line.
+/// The running checksum of one partition, in one cache line.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
-pub struct Tally {
+pub struct RunningChecksum {
     total: u64,
     /// The sum at `newest`, and at the checkpoints before it.
     recent: [u64; RECENT],
     newest: Checkpoint,
 }
 
-impl Tally {
-    /// The tally of a copy with this digest root, which stands for all its records so far.
+impl RunningChecksum {
+    /// The running checksum of a copy with this digest root, which stands for all its records so far.
     #[must_use]
     pub fn new(root: u64) -> Self {
         Self { total: root, recent: [root; RECENT], newest: Checkpoint::ZERO }
@@ -97,12 +97,12 @@ impl Tally {
     }
 }
 
-/// What an engine reports about its stored values when a checkpoint is sealed.
+/// What an engine reports about its stored values when a checkpoint is closed.
 #[derive(Debug, Default)]
 pub struct Arrivals {
     /// The checkpoint before the engine's newest value.
     pub newest: Checkpoint,
-    /// The partitions that have stored a value below the sealed checkpoint, each with the checkpoint before the oldest one.
+    /// The partitions that have stored a value below the closed checkpoint, each with the checkpoint before the oldest one.
     pub late: Vec<(u16, Checkpoint)>,
 }
 
@@ -113,9 +113,9 @@ mod tests {
     #[test]
     fn sums_ignore_the_order_of_arrival_and_are_kept_for_a_bounded_time() {
         for order in [[3, 17, 19, 20], [20, 19, 17, 3], [19, 3, 20, 17]] {
-            let mut tally = Tally::new(100);
-            order.into_iter().for_each(|at| tally.add(Checkpoint(at), at.into()));
-            let sums = [14, 15, 18, 19, 20, 21].map(|at| tally.at(Checkpoint(at)));
+            let mut checksum = RunningChecksum::new(100);
+            order.into_iter().for_each(|at| checksum.add(Checkpoint(at), at.into()));
+            let sums = [14, 15, 18, 19, 20, 21].map(|at| checksum.at(Checkpoint(at)));
             assert_eq!(sums, [None, Some(103), Some(120), Some(120), Some(139), Some(159)]);
         }
     }

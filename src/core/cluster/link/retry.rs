@@ -99,7 +99,7 @@ pub enum Topic {
     Compare,
     /// Asks which writes a member has delivered.
     Delivery,
-    /// Asks for the tallies of a member's copies.
+    /// Asks for the running checksums of a member's copies.
     Receipts,
     /// Its retained tombstones.
     Retained,

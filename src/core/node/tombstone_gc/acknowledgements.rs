@@ -1,4 +1,5 @@
-//! Finds the tombstones that no member needs any more, by two rounds of [delivery statements](crate::node::tombstone_gc::delivery).
+//! Finds the tombstones that no member needs any more, by two rounds of [delivery
+//! watermarks](crate::node::tombstone_gc::delivery).
 //!
 //! The first round shows that every write before some time has reached its holders. The second begins `stale-after-ms` later, when
 //! the last copies of those writes have arrived or expired, and shows that the same processes have fsynced them.
@@ -46,7 +47,7 @@ pub(super) struct Acknowledgements {
 struct Round {
     began: Instant,
     waiting: Vec<MemberId>,
-    /// What all statements so far cover.
+    /// What all delivery watermarks so far cover.
     delivery: Delivery,
     has_absences: bool,
 }

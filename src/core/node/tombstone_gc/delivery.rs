@@ -1,4 +1,4 @@
-//! This node's [`Delivery`] statement, from which members [acknowledge tombstones](crate::node::tombstone_gc::acknowledgements).
+//! This node's [`Delivery`] watermark, from which members [acknowledge tombstones](crate::node::tombstone_gc::acknowledgements).
 //!
 //! Invariant: it covers a partition only if this node's copy has every write, and no write, hint, transfer or leftover here can
 //! bring an older record to a member that is present.
@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A write group has completed or split within this time.
 const IN_FLIGHT_FOR: Duration = Duration::from_secs(1);
-/// With more hints than this for a member that is present, the statement covers nothing.
+/// With more hints than this for a member that is present, the delivery watermark covers nothing.
 const HINTS_LISTED_MAX: usize = 1_024;
 
 /// How far the log's fsyncs are behind.
@@ -73,7 +73,7 @@ impl TombstoneGc {
         })
     }
 
-    /// The partitions that a statement cannot cover; `None` for all.
+    /// The partitions that a delivery watermark cannot cover; `None` for all.
     fn undelivered(&self, turn: &Turn<'_>, until: u64) -> Option<PartitionSet> {
         let view = turn.view;
         (view.is_settled()

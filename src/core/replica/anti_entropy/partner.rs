@@ -22,7 +22,7 @@ pub(super) struct Partner {
     /// The peer's last response time, which far exceeds the minimum RTT on a congested link.
     pub(super) answer_took: Duration,
     pub(super) summaries: super::summary::Summaries,
-    pub(super) tallying: super::checksum_exchange::Tallying,
+    pub(super) checksum_exchange: super::checksum_exchange::ChecksumExchange,
     pub(super) wanted: VecSet<u16>,
     /// Partitions in which the peer has records that could not be copied, and when the copy is retried.
     pub(super) uncopied: VecSet<u16>,
@@ -75,7 +75,7 @@ pub(super) struct Item {
     pub(super) nothing_new: Option<(u64, u64)>,
     /// The roots (local, remote) if they differed at the last comparison, and when those were first seen.
     pub(super) differed: Option<((u64, u64), Instant)>,
-    pub(super) tallied: super::checksum_exchange::Tallied,
+    pub(super) checksum_state: super::checksum_exchange::ChecksumState,
 }
 
 impl Partner {
@@ -96,7 +96,7 @@ impl Partner {
     pub(super) fn forget_results(&mut self) {
         (self.scanning, self.summaries.asked) = (None, None);
         self.has_restarted = self.supports_proofs;
-        self.tallying = Default::default();
+        self.checksum_exchange = Default::default();
         self.offered.clear();
         self.copied_until.clear();
         self.tombstones_from = 0;

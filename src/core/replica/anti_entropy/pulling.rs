@@ -226,7 +226,7 @@ impl State {
                 continue;
             }
             if local.link.speaks(&turn.view.member(index).peer, RECEIPTS_SINCE) {
-                request = pull.with_statements(&request);
+                request = pull.with_reports(&request);
             }
             pull.current_until = self
                 .current_until
@@ -340,9 +340,9 @@ impl Partner {
         let mut covered = Vec::new();
         self.has_failed = false;
         let is_fallback = |partition| !turn.view.is_replica_of(partition, index);
-        running.pull.take_receipts(&local.replica, &is_fallback, |found, until, tallies| {
+        running.pull.take_receipts(&local.replica, &is_fallback, |found, until, checksums| {
             if let Some(item) = self.items.get_mut(&found.partition) {
-                item.tallied.advance(found, until, tallies);
+                item.checksum_state.advance(found, until, checksums);
             }
         });
         for (&partition, transfer) in running.pull.partitions() {

@@ -10,7 +10,7 @@ use crate::metrics::Metric;
 use crate::peer::transfer::{self, Copied};
 use crate::peer::{LOG_SCANS_SINCE, PartitionSet, RECEIPTS_SINCE, Write, WriteOutcome};
 use crate::replica::log_scan::{LogScan, RESUME_EVERY};
-use crate::replica::receipts::{Purpose, Statement, Wrapped};
+use crate::replica::receipts::{Purpose, ReceiptReport, Wrapped};
 use crate::sorted::VecSet;
 use crate::time::{Duration, Instant};
 
@@ -22,8 +22,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Scanning {
     ticket: u64,
     scan: LogScan,
-    /// The source sends a statement with each response.
-    has_statements: bool,
+    /// The source sends a receipt report with each response.
+    has_reports: bool,
     /// When the scan last had a response or waited for the local log.
     advanced_at: Instant,
 }
@@ -76,9 +76,9 @@ impl State {
                 partner.offered.extend(partitions.iter());
                 let scan = LogScan::new(partitions);
                 let peer = turn.view.index_of(*member).map(|index| &turn.view.member(index).peer);
-                let has_statements = peer.is_some_and(|peer| local.link.speaks(peer, RECEIPTS_SINCE));
+                let has_reports = peer.is_some_and(|peer| local.link.speaks(peer, RECEIPTS_SINCE));
                 partner.scanning =
-                    Some(Scanning { ticket: self.next_ticket, scan, has_statements, advanced_at: turn.now });
+                    Some(Scanning { ticket: self.next_ticket, scan, has_reports, advanced_at: turn.now });
             }
         }
         self.advance_scans(local, turn);
@@ -110,7 +110,7 @@ impl State {
         let mut scanned = Vec::new();
         for (member, partner) in &mut self.partners {
             let Some(mut scanning) = partner.scanning.take() else { continue };
-            let Scanning { ticket, scan, has_statements, advanced_at } = &mut scanning;
+            let Scanning { ticket, scan, has_reports, advanced_at } = &mut scanning;
             if scan.is_idle() {
                 *advanced_at = turn.now;
             }
@@ -121,7 +121,7 @@ impl State {
                 scanned.extend(scan.partitions().iter());
             } else if let Some(index) = turn.view.index_of(*member).filter(|_| may_continue) {
                 while let Some(mut request) = scan.next_request(&local.replica) {
-                    if *has_statements {
+                    if *has_reports {
                         request = Wrapped {
                             purpose: Purpose::Copy,
                             partitions: scan.partitions().clone(),
@@ -164,13 +164,13 @@ impl Partner {
 impl Scanning {
     /// Stores the records of a response. `None` if it is invalid or they do not fit; a pull then finds out what is missing.
     fn apply(&mut self, local: &Local, turn: &Turn<'_>, response: &[u8]) -> Option<()> {
-        let (statement, response) = match self.has_statements {
-            true => Statement::take_from(response).map(|(statement, rest)| (Some(statement), rest))?,
+        let (report, response) = match self.has_reports {
+            true => ReceiptReport::take_from(response).map(|(report, rest)| (Some(report), rest))?,
             false => (None, response),
         };
         let (records, mut copied, mut fits) = (self.scan.on_response(response)?, 0, true);
         self.advanced_at = turn.now;
-        local.replica.receipts.expect_copies(records, statement.as_ref())?;
+        local.replica.receipts.expect_copies(records, report.as_ref())?;
         transfer::records(records, |&Copied { partition, key, version, value, is_set: is_structured }| {
             let is_wanted = self.scan.partitions().contains(partition) && local.states.is_syncing(partition);
             if fits

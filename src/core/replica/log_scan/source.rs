@@ -9,7 +9,7 @@ use crate::peer::PartitionSet;
 use crate::peer::bulk::LARGE_FRAME_BYTES_MAX;
 use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
-use crate::replica::receipts::STATEMENT_BYTES_MAX;
+use crate::replica::receipts::REPORT_BYTES_MAX;
 
 /// A page takes no further batch once its records reach this fraction (1/n) of a segment.
 const PAGE_SHARE: usize = 16;
@@ -97,7 +97,7 @@ impl Source<'_> {
             let (entry, next) = reader.entry(at)?;
             if let Some(record) = entry.and_then(|entry| self.current(&page.partitions, entry)) {
                 let bytes = OVERHEAD_BYTES + record.value.map_or(0, |value| value.bytes.len());
-                if LARGE_FRAME_BYTES_MAX < answer.bytes() + bytes + STATEMENT_BYTES_MAX {
+                if LARGE_FRAME_BYTES_MAX < answer.bytes() + bytes + REPORT_BYTES_MAX {
                     break;
                 }
                 answer.copy(&record);

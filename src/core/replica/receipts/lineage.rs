@@ -1,8 +1,8 @@
 //! Which receipts cover the values of one local copy.
 //!
 //! A receipt names a copy and a checkpoint. It says nothing about a *late* value, which has an older version but arrived after
-//! that checkpoint was sealed: by a hint, a transfer, a merge or a `load`. The receipts for the copy's *ancestors* count too: those
-//! of earlier processes on this directory, and the copy from which it was filled.
+//! that checkpoint was closed: by a hint, a transfer, a merge or a `load`. The receipts for the copy's *ancestors* count
+//! too: those of earlier processes on this directory, and the copy from which it was filled.
 //!
 //! Invariant: [`Lineage::covered_by`] may return too early a checkpoint, but never too late a one.
 
@@ -19,7 +19,7 @@ const ANCESTORS_MAX: usize = 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct LateValues {
     /// Receipts after this checkpoint cover the late values.
-    sealed: Checkpoint,
+    closed: Checkpoint,
     /// None of the values has a version before this checkpoint.
     oldest: Checkpoint,
     /// The greatest age of any of the values on arrival, in checkpoints.
@@ -29,7 +29,7 @@ struct LateValues {
 impl LateValues {
     fn merged(self, other: Self) -> Self {
         Self {
-            sealed: self.sealed.max(other.sealed),
+            closed: self.closed.max(other.closed),
             oldest: self.oldest.min(other.oldest),
             age: self.age.max(other.age),
         }
@@ -74,9 +74,9 @@ impl Ancestor {
         }
     }
 
-    /// The checkpoint below which this ancestor has received no version since `receipt` was sealed.
+    /// The checkpoint below which this ancestor has received no version since `receipt` was closed.
     fn unchanged_since(&self, receipt: Checkpoint) -> Checkpoint {
-        let later = self.late.iter().filter(|late| receipt <= late.sealed);
+        let later = self.late.iter().filter(|late| receipt <= late.closed);
         later.map(|late| late.oldest.max(receipt.minus(late.age))).fold(receipt, Ord::min)
     }
 }
@@ -121,15 +121,15 @@ impl Lineage {
         receipts.filter_map(|(copy, until)| self.find(copy)?.covered_by(until)).max()
     }
 
-    /// The checkpoint before which no value has arrived since `since` was sealed.
+    /// The checkpoint before which no value has arrived since `since` was closed.
     pub(super) fn unchanged_since(&self, since: Checkpoint) -> Checkpoint {
         self.all().map(|it| it.unchanged_since(since)).fold(since, Ord::min)
     }
 
-    /// Records that values with versions from `oldest` on arrive while `sealed` is the last checkpoint. `source` is the
+    /// Records that values with versions from `oldest` on arrive while `closed` is the last checkpoint. `source` is the
     /// lineage of the copy that sent them, if known.
-    pub(super) fn note_late(&mut self, sealed: Checkpoint, oldest: Checkpoint, source: Option<&Self>) {
-        self.own.add_late(LateValues { sealed, oldest, age: sealed.0.saturating_sub(oldest.0) });
+    pub(super) fn note_late(&mut self, closed: Checkpoint, oldest: Checkpoint, source: Option<&Self>) {
+        self.own.add_late(LateValues { closed, oldest, age: closed.0.saturating_sub(oldest.0) });
         for ancestor in self.ancestors.iter_mut().filter(|ancestor| oldest < ancestor.until) {
             match source.and_then(|source| source.find(ancestor.copy)).filter(|theirs| oldest < theirs.until)
             {
@@ -181,9 +181,9 @@ impl Lineage {
     /// Forgets what matters only to receipts before this checkpoint.
     pub(super) fn forget_before(&mut self, checkpoint: Checkpoint) {
         self.ancestors.retain(|ancestor| checkpoint <= ancestor.until);
-        if let Some(&LateValues { sealed, .. }) = self.own.late.iter().rfind(|late| late.sealed < checkpoint)
+        if let Some(&LateValues { closed, .. }) = self.own.late.iter().rfind(|late| late.closed < checkpoint)
         {
-            self.own.add_late(LateValues { sealed, oldest: Checkpoint::ZERO, age: sealed.0 });
+            self.own.add_late(LateValues { closed, oldest: Checkpoint::ZERO, age: closed.0 });
         }
     }
 }
@@ -210,14 +210,14 @@ mod tests {
         let mut lineage = Lineage::new(CopyId(1));
         let arrivals: Vec<_> =
             [(100, 0)].into_iter().chain((200..900).map(|at| (at, at - 1 - at % 3))).collect();
-        for &(sealed, oldest) in &arrivals {
-            lineage.note_late(Checkpoint(sealed), Checkpoint(oldest), None);
+        for &(closed, oldest) in &arrivals {
+            lineage.note_late(Checkpoint(closed), Checkpoint(oldest), None);
         }
         assert!(lineage.own.late.len() <= BOUNDS_MAX);
         for receipt in 0..1_000 {
             let exact = arrivals
                 .iter()
-                .filter(|(sealed, _)| receipt <= *sealed)
+                .filter(|(closed, _)| receipt <= *closed)
                 .map(|it| it.1)
                 .fold(receipt, u32::min);
             assert!(

@@ -1,12 +1,13 @@
 //! Remembers where `load` has brought in old versions. Such a value may have been deleted before, so earlier receipts and retained
 //! tombstones must not apply to it.
 //!
-//! A copy that has missed the delete already has the loaded version, and no transfer tells it of the load. Statements therefore do.
+//! A copy that has missed the delete already has the loaded version, and no transfer tells it of the load. Receipt reports
+//! therefore do.
 //!
 //! Invariant: a copy notes a load before it stores a value from a copy that knows of the load, or takes a receipt for that copy.
 
 use super::report::encode;
-use super::{Book, Receipts, Statement};
+use super::{ReceiptReport, ReceiptState, Receipts};
 use crate::log::Entry;
 use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
@@ -40,19 +41,19 @@ impl Loads {
     pub(super) const NONE: Self =
         Self { until: Checkpoint::ZERO, oldest: Checkpoint::MAX, any_key_until: Checkpoint::ZERO, keys: 0 };
 
-    /// A load of one key, or of unknown keys. It runs while `sealed` is the last checkpoint, which is less than two behind
+    /// A load of one key, or of unknown keys. It runs while `closed` is the last checkpoint, which is less than two behind
     /// cluster time.
-    fn now(sealed: Checkpoint, oldest: Checkpoint, key: Option<&Key>) -> Self {
-        let until = sealed.plus(1);
+    fn now(closed: Checkpoint, oldest: Checkpoint, key: Option<&Key>) -> Self {
+        let until = closed.plus(1);
         match key {
             Some(key) => Self { until, oldest, keys: filter_of(key), ..Self::NONE },
             None => Self { until, oldest, any_key_until: until, keys: 0 },
         }
     }
 
-    /// The loads of a release that notes none, and whose last checkpoint was `sealed`.
-    pub(super) fn unknown(sealed: Checkpoint) -> Self {
-        Self::now(sealed, Checkpoint::MAX, None)
+    /// The loads of a release that notes none, and whose last checkpoint was `closed`.
+    pub(super) fn unknown(closed: Checkpoint) -> Self {
+        Self::now(closed, Checkpoint::MAX, None)
     }
 
     pub(super) fn merged(self, other: Self) -> Self {
@@ -71,7 +72,7 @@ impl Loads {
         since <= self.any_key_until || (since <= self.until && filter_of(key) & !self.keys == 0)
     }
 
-    /// The form in a statement; all 0 for [`Self::NONE`].
+    /// The form in a report; all 0 for [`Self::NONE`].
     pub(super) fn to_words(self) -> [u64; 4] {
         let times = u64::from(!self.oldest.0) << 32 | u64::from(self.until.0);
         [times, self.any_key_until.0.into(), self.keys as u64, (self.keys >> 64) as u64]
@@ -97,7 +98,7 @@ fn filter_of(key: &Key) -> u128 {
     hash[..BITS_PER_KEY].iter().fold(0, |filter, byte| filter | 1 << (u32::from(*byte) % u128::BITS))
 }
 
-impl Statement {
+impl ReceiptReport {
     /// Whether a key of the member's copy may have been loaded at this checkpoint or later.
     pub(in crate::replica) fn may_have_loaded_since(
         &self,
@@ -109,9 +110,9 @@ impl Statement {
     }
 }
 
-impl Book {
+impl ReceiptState {
     /// Whether a member knows of all loads into a partition that this node does. Otherwise its lineage claims too much.
-    pub(super) fn shares_loads_with(&self, theirs: &Statement, partition: u16) -> bool {
+    pub(super) fn shares_loads_with(&self, theirs: &ReceiptReport, partition: u16) -> bool {
         let own = self.loads[usize::from(partition)];
         own.oldest == Checkpoint::MAX
             || theirs.loads(partition).is_some_and(|known| known.merged(own) == known)
@@ -121,17 +122,17 @@ impl Book {
 impl Receipts {
     /// Notes that a value of this version time is loaded at the cluster time `now`, also if this node turns out to have it already.
     pub(in crate::replica) fn expect_load(&self, partition: u16, key: &Key, time: u64, now: u64) {
-        let Some(mut book) = self.book().filter(|book| book.partitions().contains(&partition)) else {
+        let Some(mut state) = self.state().filter(|state| state.partitions().contains(&partition)) else {
             return;
         };
-        // After a start, the last sealed checkpoint is as old as the log.
+        // After a start, the last closed checkpoint is as old as the log.
         let due = Checkpoint::before(now).minus(1);
-        let (sealed, oldest) = (book.sealed.max(due), Checkpoint::before(time));
-        if oldest < sealed {
+        let (closed, oldest) = (state.closed.max(due), Checkpoint::before(time));
+        if oldest < closed {
             // A large load would otherwise fill and log the filter again at every checkpoint.
-            let is_large = sealed <= book.loads[usize::from(partition)].any_key_until;
+            let is_large = closed <= state.loads[usize::from(partition)].any_key_until;
             let key = Some(key).filter(|_| !is_large);
-            self.note_loads(&mut book, [(partition, Loads::now(sealed, oldest, key))].into_iter());
+            self.note_loads(&mut state, [(partition, Loads::now(closed, oldest, key))].into_iter());
         }
     }
 
@@ -139,40 +140,40 @@ impl Receipts {
     /// any of their values may have been loaded.
     pub(super) fn inherit_loads(
         &self,
-        book: &mut Book,
-        source: Option<&Statement>,
+        state: &mut ReceiptState,
+        source: Option<&ReceiptReport>,
         partitions: impl Iterator<Item = u16>,
     ) {
-        let unknown = Loads::unknown(book.sealed);
+        let unknown = Loads::unknown(state.closed);
         self.note_loads(
-            book,
+            state,
             partitions.map(|it| (it, source.and_then(|source| source.loads(it)).unwrap_or(unknown))),
         );
     }
 
     /// Treats the local values that a new load may have repeated as if they arrived now.
-    pub(super) fn note_loads(&self, book: &mut Book, loads: impl Iterator<Item = (u16, Loads)>) {
-        let (sealed, mut changed, mut new_lineages) = (book.sealed, Vec::new(), Vec::new());
+    pub(super) fn note_loads(&self, state: &mut ReceiptState, loads: impl Iterator<Item = (u16, Loads)>) {
+        let (closed, mut changed, mut new_lineages) = (state.closed, Vec::new(), Vec::new());
         for (partition, new) in loads {
-            let known = &mut book.loads[usize::from(partition)];
+            let known = &mut state.loads[usize::from(partition)];
             let merged = known.merged(new);
             let is_new = std::mem::replace(known, merged) != merged;
             if !is_new {
                 continue;
             }
             changed.push(partition);
-            if new.oldest < sealed {
-                book.needed = book.needed.max(sealed.plus(1));
-                let differs = book.change(partition, |it| it.note_late(sealed, merged.oldest, None));
+            if new.oldest < closed {
+                state.needed = state.needed.max(closed.plus(1));
+                let differs = state.change(partition, |it| it.note_late(closed, merged.oldest, None));
                 new_lineages.extend(differs.then_some(partition));
             }
         }
-        self.log_lineages(book, &new_lineages);
-        self.log_loads(book, changed.into_iter());
+        self.log_lineages(state, &new_lineages);
+        self.log_loads(state, changed.into_iter());
     }
 
-    pub(super) fn log_loads(&self, book: &Book, partitions: impl Iterator<Item = u16>) {
-        let loads = partitions.map(|partition| (partition, book.loads[usize::from(partition)]));
+    pub(super) fn log_loads(&self, state: &ReceiptState, partitions: impl Iterator<Item = u16>) {
+        let loads = partitions.map(|partition| (partition, state.loads[usize::from(partition)]));
         let loads: Vec<_> = loads.filter(|(_, loads)| *loads != Loads::NONE).collect();
         for chunk in loads.chunks(PARTITIONS_PER_ENTRY) {
             self.journal.note(&Entry::Receipts { note: &encode(&chunk, PREFIX.to_vec()) });
@@ -186,19 +187,26 @@ impl Receipts {
         key: &Key,
         since: Checkpoint,
     ) -> bool {
-        self.book().is_none_or(|book| book.loads[usize::from(partition)].may_include(key, since))
+        self.state().is_none_or(|state| state.loads[usize::from(partition)].may_include(key, since))
     }
 
-    /// A copy's tally, offset by a hash of the copy and its loads. The engine does not count a loaded value that it already has.
-    /// Without the offset, a member that has pruned the original would go on taking receipts by tally.
-    pub(super) fn tally_with_loads(&self, book: &Book, partition: u16, at: Checkpoint) -> Option<u64> {
-        let (tally, loads) = (self.engine.tally(partition).at(at)?, book.loads[usize::from(partition)]);
+    /// A copy's running checksum, offset by a hash of the copy and its loads. The engine does not count a loaded value that
+    /// it already has.
+    /// Without the offset, a member that has pruned the original would go on taking receipts by running checksum.
+    pub(super) fn checksum_with_loads(
+        &self,
+        state: &ReceiptState,
+        partition: u16,
+        at: Checkpoint,
+    ) -> Option<u64> {
+        let (checksum, loads) =
+            (self.engine.checksum(partition).at(at)?, state.loads[usize::from(partition)]);
         if loads.oldest == Checkpoint::MAX || inject!(self.journal, equal_tallies_prove_receipts) {
-            return Some(tally);
+            return Some(checksum);
         }
-        Some(tally.wrapping_add(xxh3_64_with_seed(
+        Some(checksum.wrapping_add(xxh3_64_with_seed(
             loads.to_words().map(u64::to_le_bytes).as_flattened(),
-            book.lineage(partition).copy().0,
+            state.lineage(partition).copy().0,
         )))
     }
 }

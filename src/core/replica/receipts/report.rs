@@ -6,7 +6,7 @@
 use super::lineage::Lineage;
 use super::loads::Loads;
 use super::table::Table;
-use super::{Book, CopyId, Receipts};
+use super::{CopyId, ReceiptState, Receipts};
 use crate::peer::PartitionSet;
 use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
@@ -14,17 +14,17 @@ use std::collections::BTreeMap;
 
 /// The first byte of a [`Wrapped`] request.
 const WRAPPED: u8 = 41;
-/// The room that a page of records must leave for its statement.
-pub const STATEMENT_BYTES_MAX: usize = 140 << 10;
-/// A statement omits further lineages.
+/// The room that a page of records must leave for its receipt report.
+pub const REPORT_BYTES_MAX: usize = 140 << 10;
+/// A report omits further lineages.
 const LINEAGE_BYTES_MAX: usize = 40 << 10;
-/// Further copies share one bound on their loads, so that the loads take at most 70 KiB of a statement.
+/// Further copies share one bound on their loads, so that the loads take at most 70 KiB of a report.
 const LOADS_MAX: usize = 2_048;
 
-/// Selects the parts of a statement.
+/// Selects the parts of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// Receipts, digests and tallies, from which the asker can take a receipt.
+    /// Receipts, digests and running checksums, from which the asker can take a receipt.
     Compare,
     /// Lineages, for the records of a transfer.
     Copy,
@@ -32,12 +32,12 @@ pub enum Purpose {
     Vouch,
 }
 
-/// A bulk request whose response is to start with a [`Statement`].
+/// A bulk request whose response is to start with a [`ReceiptReport`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Wrapped<'a> {
-    /// The parts of the statement.
+    /// The parts of the report.
     pub purpose: Purpose,
-    /// The partitions that the statement describes.
+    /// The partitions that the report describes.
     pub partitions: PartitionSet,
     /// The request itself.
     pub request: &'a [u8],
@@ -59,7 +59,7 @@ impl<'a> Wrapped<'a> {
 
 /// The state of some of a member's copies. To stay short, the fields refer to a partition by its position in `partitions`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Statement {
+pub struct ReceiptReport {
     #[serde(with = "as_set")]
     partitions: Vec<u16>,
     checkpoint: Checkpoint,
@@ -69,19 +69,19 @@ pub struct Statement {
     /// further copies. Release 0.4.0 ignores them.
     losses: Vec<u64>,
     receipts: Table,
-    /// Each copy's digest root, and its tally at the checkpoint.
+    /// Each copy's digest root, and its running checksum at the checkpoint.
     sums: Vec<(u64, Option<u64>)>,
     lineages: Vec<(Lineage, Vec<u16>)>,
 }
 
-impl Statement {
+impl ReceiptReport {
     /// Splits the response to a [`Wrapped`] request.
     #[must_use]
     pub fn take_from(response: &[u8]) -> Option<(Self, &[u8])> {
         postcard::take_from_bytes(response).ok()
     }
 
-    /// The member's last sealed checkpoint.
+    /// The member's last closed checkpoint.
     #[must_use]
     pub fn checkpoint(&self) -> Checkpoint {
         self.checkpoint
@@ -101,7 +101,7 @@ impl Statement {
         Some(CopyId(self.run.0.wrapping_add(*self.losses.get(usize::from(self.position(partition)?))?)))
     }
 
-    /// A copy's digest root, and its tally at the checkpoint.
+    /// A copy's digest root, and its running checksum at the checkpoint.
     #[must_use]
     pub fn sums(&self, partition: u16) -> Option<(u64, Option<u64>)> {
         self.sums.get(usize::from(self.position(partition)?)).copied()
@@ -129,8 +129,8 @@ impl Statement {
         all.get(usize::from(self.position(partition)?)).or(all.last()).copied().map(Loads::from_words)
     }
 
-    fn set_loads(&mut self, book: &Book) {
-        let mut all = self.partitions.iter().map(|partition| book.loads[usize::from(*partition)]);
+    fn set_loads(&mut self, state: &ReceiptState) {
+        let mut all = self.partitions.iter().map(|partition| state.loads[usize::from(*partition)]);
         let mut stated: Vec<Loads> = all.by_ref().take(LOADS_MAX).collect();
         stated.extend(all.reduce(Loads::merged));
         while matches!(stated[..], [.., before, last] if before == last) {
@@ -141,7 +141,7 @@ impl Statement {
     }
 }
 
-impl Book {
+impl ReceiptState {
     /// The distinct lineages of some partitions. Each pair has a partition and the number under which it is listed.
     pub(super) fn group_lineages(&self, pairs: impl Iterator<Item = (u16, u16)>) -> Vec<(Lineage, Vec<u16>)> {
         let mut groups: BTreeMap<&Lineage, Vec<u16>> = BTreeMap::new();
@@ -151,32 +151,35 @@ impl Book {
 }
 
 impl Receipts {
-    /// A statement without lineages; `None` if a partition does not exist.
-    pub(in crate::replica) fn statement(&self, set: &PartitionSet, purpose: Purpose) -> Option<Statement> {
-        let (mut book, partitions) = (self.book()?, set.iter().collect::<Vec<_>>());
-        partitions.iter().all(|partition| book.partitions().contains(partition)).then_some(())?;
-        book.published.add_all(set);
+    /// A report without lineages; `None` if a partition does not exist.
+    pub(in crate::replica) fn report(&self, set: &PartitionSet, purpose: Purpose) -> Option<ReceiptReport> {
+        let (mut state, partitions) = (self.state()?, set.iter().collect::<Vec<_>>());
+        partitions.iter().all(|partition| state.partitions().contains(partition)).then_some(())?;
+        state.published.add_all(set);
         let sums_of = |partition: &u16| {
-            // A value that arrives in between must be in the root if it is in the tally.
-            let tally = self.tally_with_loads(&book, *partition, book.sealed);
-            (self.engine.digest(*partition).root(), tally)
+            // A value that arrives in between must be in the root if it is in the running checksum.
+            let checksum = self.checksum_with_loads(&state, *partition, state.closed);
+            (self.engine.digest(*partition).root(), checksum)
         };
         let with_receipts = partitions.iter().copied().zip(0..).take_while(|_| purpose != Purpose::Copy);
-        let mut statement = Statement {
-            checkpoint: book.sealed,
-            untracked_until: book.untracked_until,
-            run: book.run,
-            losses: partitions.iter().map(|it| book.lineage(*it).copy().0.wrapping_sub(book.run.0)).collect(),
-            receipts: book.table.renumbered(with_receipts),
+        let mut report = ReceiptReport {
+            checkpoint: state.closed,
+            untracked_until: state.untracked_until,
+            run: state.run,
+            losses: partitions
+                .iter()
+                .map(|it| state.lineage(*it).copy().0.wrapping_sub(state.run.0))
+                .collect(),
+            receipts: state.table.renumbered(with_receipts),
             sums: partitions.iter().filter(|_| purpose == Purpose::Compare).map(sums_of).collect(),
             lineages: Vec::new(),
             partitions,
         };
-        statement.set_loads(&book);
-        Some(statement)
+        report.set_loads(&state);
+        Some(report)
     }
 
-    /// Appends a statement and the response that `answer` appends. A copy that has a loss meanwhile is stated under its new ID
+    /// Appends a report and the response that `answer` appends. A copy that has a loss meanwhile is stated under its new ID
     /// and without receipts.
     pub fn answer_wrapped(
         &self,
@@ -185,29 +188,29 @@ impl Receipts {
         answer: impl FnOnce(&mut Vec<u8>) -> bool,
     ) -> bool {
         let start = out.len();
-        let Some(mut statement) = self.statement(&wrapped.partitions, wrapped.purpose) else { return false };
-        let Some(book) = answer(out).then(|| self.sealed_book(Checkpoint::ZERO)).flatten() else {
+        let Some(mut report) = self.report(&wrapped.partitions, wrapped.purpose) else { return false };
+        let Some(state) = answer(out).then(|| self.state_closed_at(Checkpoint::ZERO)).flatten() else {
             return false;
         };
-        for (at, partition) in statement.partitions.iter().enumerate() {
-            let losses = book.lineage(*partition).copy().0.wrapping_sub(book.run.0);
-            if std::mem::replace(&mut statement.losses[at], losses) != losses {
+        for (at, partition) in report.partitions.iter().enumerate() {
+            let losses = state.lineage(*partition).copy().0.wrapping_sub(state.run.0);
+            if std::mem::replace(&mut report.losses[at], losses) != losses {
                 // The response may predate the new copy, or a part of it.
-                statement.receipts.void(&[at as u16].into_iter().collect());
-                statement.checkpoint = Checkpoint::ZERO;
+                report.receipts.void(&[at as u16].into_iter().collect());
+                report.checkpoint = Checkpoint::ZERO;
             }
         }
-        if wrapped.purpose == Purpose::Copy && statement.checkpoint != Checkpoint::ZERO {
+        if wrapped.purpose == Purpose::Copy && report.checkpoint != Checkpoint::ZERO {
             let mut bytes = 0;
-            statement.lineages = book.group_lineages(statement.partitions.iter().copied().zip(0..));
-            statement.lineages.retain(|group| {
+            report.lineages = state.group_lineages(report.partitions.iter().copied().zip(0..));
+            report.lineages.retain(|group| {
                 bytes += encode(group, Vec::new()).len();
                 bytes <= LINEAGE_BYTES_MAX
             });
         }
-        statement.set_loads(&book);
-        drop(book);
-        out.splice(start..start, encode(&statement, Vec::new()));
+        report.set_loads(&state);
+        drop(state);
+        out.splice(start..start, encode(&report, Vec::new()));
         true
     }
 }

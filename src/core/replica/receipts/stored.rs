@@ -7,7 +7,7 @@ use super::lineage::Lineage;
 use super::loads::Loads;
 use super::report::encode;
 use super::table::{Receipt, Table};
-use super::{Book, CopyId, Receipts};
+use super::{CopyId, ReceiptState, Receipts};
 use crate::log::Entry;
 use crate::peer::PartitionSet;
 use crate::storage::running_checksum::Checkpoint;
@@ -28,8 +28,8 @@ pub(super) enum Note {
         table: Table,
     },
     Lineages(Vec<(Lineage, Vec<u16>)>),
-    Sealed {
-        sealed: Checkpoint,
+    Closed {
+        closed: Checkpoint,
         untracked_until: Checkpoint,
     },
     Raised(Table),
@@ -67,7 +67,7 @@ pub struct ReplayedReceipts {
     loads: BTreeMap<u16, Loads>,
     /// The last process ran a release that logs no loads.
     pub(crate) lacks_loads: bool,
-    sealed: Checkpoint,
+    closed: Checkpoint,
     untracked_until: Checkpoint,
     /// The entries were copied into a new log, so some may be missing, and its length says nothing.
     is_copy: bool,
@@ -84,11 +84,11 @@ impl ReplayedReceipts {
                 Ok(note) => self.apply(note),
                 Err(_) => *self = Self::default(),
             }
-        } else if let Entry::LateValue { partition, sealed, after } = *entry {
-            let (sealed, oldest) = (Checkpoint(sealed), Checkpoint(after));
+        } else if let Entry::LateValue { partition, closed, after } = *entry {
+            let (closed, oldest) = (Checkpoint(closed), Checkpoint(after));
             self.apply_late(partition);
-            let known = self.late.entry(partition).or_insert((sealed, oldest));
-            *known = (sealed, if known.0 == sealed { known.1.min(oldest) } else { oldest });
+            let known = self.late.entry(partition).or_insert((closed, oldest));
+            *known = (closed, if known.0 == closed { known.1.min(oldest) } else { oldest });
         }
     }
 
@@ -98,7 +98,7 @@ impl ReplayedReceipts {
                 if self.partitions.replace(partitions) != Some(partitions) {
                     self.lineages.clear();
                 }
-                (self.table, self.sealed, self.is_copy) = (table, Checkpoint::ZERO, false);
+                (self.table, self.closed, self.is_copy) = (table, Checkpoint::ZERO, false);
             }
             Note::Salvaged => self.is_copy = true,
             Note::Lineages(groups) => {
@@ -107,10 +107,10 @@ impl ReplayedReceipts {
                     self.lineages.extend(partitions.into_iter().map(|it| (it, Arc::clone(&lineage))));
                 }
             }
-            Note::Sealed { sealed, untracked_until } => {
+            Note::Closed { closed, untracked_until } => {
                 // The lineages were logged when the earlier checkpoints were replaced.
-                self.late.retain(|_, (at, _)| sealed <= *at);
-                (self.sealed, self.untracked_until) = (sealed, untracked_until);
+                self.late.retain(|_, (at, _)| closed <= *at);
+                (self.closed, self.untracked_until) = (closed, untracked_until);
             }
             Note::Raised(table) => {
                 table.0.into_iter().for_each(|row| _ = self.table.raise(row));
@@ -128,16 +128,16 @@ impl ReplayedReceipts {
     }
 
     fn apply_late(&mut self, partition: u16) {
-        if let Some((lineage, &(sealed, oldest))) =
+        if let Some((lineage, &(closed, oldest))) =
             self.lineages.get_mut(&partition).zip(self.late.get(&partition))
         {
-            Arc::make_mut(lineage).note_late(sealed, oldest, None);
+            Arc::make_mut(lineage).note_late(closed, oldest, None);
         }
     }
 }
 
-/// The receipt for what a copy had logged up to a page. It covers the unsealed values in an earlier backup of the directory, for
-/// which a process that ends soon afterwards leaves no other proof.
+/// The receipt for what a copy had logged up to a page. It covers the values after the last checkpoint in an earlier backup
+/// of the directory, for which a process that ends soon afterwards leaves no other proof.
 ///
 /// The page takes the place of the checkpoint, and stays below all real ones. See also [`CopyId::log_end`].
 fn log_prefix(copy: CopyId, page: u64) -> (CopyId, Checkpoint) {
@@ -158,36 +158,36 @@ impl Receipts {
         purged_until: u64,
     ) {
         let is_salvaged = is_salvaged || replayed.is_copy;
-        let end = Checkpoint::before(latest).plus(1).max(replayed.sealed);
-        let Some(mut book) = self.sealed_book(end) else { return };
+        let end = Checkpoint::before(latest).plus(1).max(replayed.closed);
+        let Some(mut state) = self.state_closed_at(end) else { return };
 
-        if replayed.partitions != Some(book.partitions().end) {
+        if replayed.partitions != Some(state.partitions().end) {
             replayed =
                 ReplayedReceipts { untracked_until: end, lacks_loads: true, ..ReplayedReceipts::default() };
         }
-        book.partitions().for_each(|partition| replayed.apply_late(partition));
-        for (partition, loads) in replayed.loads.range(book.partitions()) {
-            book.loads[usize::from(*partition)] = *loads;
+        state.partitions().for_each(|partition| replayed.apply_late(partition));
+        for (partition, loads) in replayed.loads.range(state.partitions()) {
+            state.loads[usize::from(*partition)] = *loads;
         }
         if replayed.lacks_loads || is_salvaged {
             // The log does not tell of all loads, so any value may have been loaded after its tombstone was retained.
-            let sealed = replayed.late.values().map(|(sealed, _)| *sealed).fold(end, Ord::max);
-            book.loads.iter_mut().for_each(|loads| *loads = loads.merged(Loads::unknown(sealed)));
+            let closed = replayed.late.values().map(|(closed, _)| *closed).fold(end, Ord::max);
+            state.loads.iter_mut().for_each(|loads| *loads = loads.merged(Loads::unknown(closed)));
         }
-        // The last process may have run on after this directory was copied, so its ID proves only what the log has sealed. The
-        // directory as it is has an ID too, which every process that starts from it derives alike.
-        let writer = replayed.lineages.get(&0).map_or(book.run, |lineage| lineage.copy());
+        // The last process may have run on after this directory was copied, so its ID proves only the checkpoints that the
+        // log has closed. The directory as it is has an ID too, which every process that starts from it derives alike.
+        let writer = replayed.lineages.get(&0).map_or(state.run, |lineage| lineage.copy());
         let directory =
             CopyId(xxh3_64([writer.0, latest, entries as u64].map(u64::to_le_bytes).as_flattened()));
-        let (run, mut own) = (book.run, Table::default());
-        for (&partition, stored) in replayed.lineages.range(book.partitions()) {
+        let (run, mut own) = (state.run, Table::default());
+        for (&partition, stored) in replayed.lineages.range(state.partitions()) {
             // A fallback replica has no receipts of its own.
             let is_fallback = replayed.table.of(partition).next().is_none();
-            own.insert(partition, stored.copy(), replayed.sealed, is_fallback);
+            own.insert(partition, stored.copy(), replayed.closed, is_fallback);
             let (log, length) = log_prefix(stored.copy(), page);
             own.insert(partition, log, length, true);
             own.insert(partition, log.log_end(), end, true);
-            book.change(partition, |lineage| {
+            state.change(partition, |lineage| {
                 lineage.clone_from(stored);
                 lineage.restart(directory, end);
                 lineage.restart(run, end);
@@ -208,58 +208,58 @@ impl Receipts {
             });
             // Other members list every partition that has a receipt, so those that this node never had get none.
             let is_unused = |it: &u16| !held.contains(*it) && replayed.table.of(*it).next().is_none();
-            own.void(&book.partitions().filter(is_unused).collect());
-            book.table = replayed.table;
-            own.0.into_iter().for_each(|row| _ = book.table.raise(row));
+            own.void(&state.partitions().filter(is_unused).collect());
+            state.table = replayed.table;
+            own.0.into_iter().for_each(|row| _ = state.table.raise(row));
         }
-        book.untracked_until = replayed.untracked_until.max(book.table.trim());
-        self.log_book(&mut book);
+        state.untracked_until = replayed.untracked_until.max(state.table.trim());
+        self.log_state(&mut state);
     }
 
     /// Appends the whole state, before compaction frees its entries.
     pub fn persist_receipts(&self) {
-        if let Some(mut book) = self.sealed_book(Checkpoint::ZERO) {
-            self.log_book(&mut book);
+        if let Some(mut state) = self.state_closed_at(Checkpoint::ZERO) {
+            self.log_state(&mut state);
         }
     }
 
-    fn log_book(&self, book: &mut Book) {
-        self.log_note(&Note::All { partitions: book.partitions().end, table: book.table.clone() });
-        book.logged = Some(book.sealed);
-        self.log_lineages(book, &book.partitions().collect::<Vec<_>>());
-        self.log_loads(book, book.partitions());
-        self.log_note(&Note::Sealed { sealed: book.sealed, untracked_until: book.untracked_until });
+    fn log_state(&self, state: &mut ReceiptState) {
+        self.log_note(&Note::All { partitions: state.partitions().end, table: state.table.clone() });
+        state.logged = Some(state.closed);
+        self.log_lineages(state, &state.partitions().collect::<Vec<_>>());
+        self.log_loads(state, state.partitions());
+        self.log_note(&Note::Closed { closed: state.closed, untracked_until: state.untracked_until });
     }
 
-    /// Logs the sealed checkpoint if it covers more than the last one did.
-    pub(super) fn log_seal(&self, book: &mut Book) {
-        match book.logged {
+    /// Logs the closed checkpoint if it covers more than the last one did.
+    pub(super) fn log_checkpoint(&self, state: &mut ReceiptState) {
+        match state.logged {
             _ if !self.journal.admits_bookkeeping() => {}
-            None => self.log_book(book),
-            Some(logged) if logged < book.needed.min(book.sealed) => {
-                book.logged = Some(book.sealed);
-                self.log_note(&Note::Sealed { sealed: book.sealed, untracked_until: book.untracked_until });
+            None => self.log_state(state),
+            Some(logged) if logged < state.needed.min(state.closed) => {
+                state.logged = Some(state.closed);
+                self.log_note(&Note::Closed { closed: state.closed, untracked_until: state.untracked_until });
             }
             Some(_) => {}
         }
     }
 
-    pub(super) fn log_lineages(&self, book: &mut Book, partitions: &[u16]) {
+    pub(super) fn log_lineages(&self, state: &mut ReceiptState, partitions: &[u16]) {
         if partitions.is_empty() || !self.journal.keeps_data() {
             return;
         }
-        if book.logged.is_none() && self.journal.admits_bookkeeping() {
-            return self.log_book(book);
+        if state.logged.is_none() && self.journal.admits_bookkeeping() {
+            return self.log_state(state);
         }
-        for groups in book.group_lineages(partitions.iter().map(|it| (*it, *it))).chunks(LINEAGES_PER_NOTE) {
+        for groups in state.group_lineages(partitions.iter().map(|it| (*it, *it))).chunks(LINEAGES_PER_NOTE) {
             self.log_note(&Note::Lineages(groups.to_vec()));
         }
     }
 
     /// Logs a note that adds proof. If the log is crowded, the whole state is logged later.
-    pub(super) fn log_if_room(&self, book: &mut Book, note: &Note) {
-        book.logged.take_if(|_| !self.journal.admits_bookkeeping());
-        if book.logged.is_some() {
+    pub(super) fn log_if_room(&self, state: &mut ReceiptState, note: &Note) {
+        state.logged.take_if(|_| !self.journal.admits_bookkeeping());
+        if state.logged.is_some() {
             self.log_note(note);
         }
     }

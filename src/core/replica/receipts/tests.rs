@@ -38,9 +38,9 @@ pub(in crate::replica) fn respond(source: &Replica, request: &[u8]) -> Vec<u8> {
 
 /// Pulls at a checkpoint, and calls `meanwhile` after each response.
 fn pull_while(target: &Replica, source: &Replica, at: u32, meanwhile: impl Fn()) {
-    source.receipts.seal(Checkpoint(at));
+    source.receipts.close_checkpoint(Checkpoint(at));
     let (mut pull, request) = Pull::begin([(0, true)].into_iter(), true);
-    let mut step = Step::Ask(pull.with_statements(&request));
+    let mut step = Step::Ask(pull.with_reports(&request));
     while let Step::Ask(request) = step {
         step = pull.on_answer(target, &respond(source, &request));
         meanwhile();
@@ -54,8 +54,8 @@ pub(in crate::replica) fn pull(target: &Replica, source: &Replica, at: u32) {
 }
 
 fn covered(asker: &Replica, voucher: &Replica) -> Option<u32> {
-    let statement = voucher.receipts.statement(&[0].into_iter().collect(), Purpose::Vouch).unwrap();
-    asker.receipts.covered_by(0, &statement).map(|it| it.0)
+    let report = voucher.receipts.report(&[0].into_iter().collect(), Purpose::Vouch).unwrap();
+    asker.receipts.covered_by(0, &report).map(|it| it.0)
 }
 
 #[test]
@@ -116,11 +116,11 @@ fn a_deleted_value_is_copied_back_only_if_it_was_loaded_again() {
 }
 
 fn replay_book(replica: &Replica, replayed: &mut ReplayedReceipts) {
-    let book = replica.receipts.book().unwrap();
+    let state = replica.receipts.state().unwrap();
     for note in [
-        Note::All { partitions: 64, table: book.table.clone() },
-        Note::Lineages(book.group_lineages([(0, 0)].into_iter())),
-        Note::Sealed { sealed: book.sealed, untracked_until: Checkpoint::ZERO },
+        Note::All { partitions: 64, table: state.table.clone() },
+        Note::Lineages(state.group_lineages([(0, 0)].into_iter())),
+        Note::Closed { closed: state.closed, untracked_until: Checkpoint::ZERO },
     ] {
         replayed.learn(&crate::log::Entry::Receipts { note: &report::encode(&note, Vec::new()) });
     }
@@ -139,7 +139,7 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
         after.receipts.restore_receipts(replayed, (0, 3, 1), is_salvaged, after.purged_until());
         after
     };
-    let late = crate::log::Entry::LateValue { partition: 0, sealed: 100, after: 40 };
+    let late = crate::log::Entry::LateValue { partition: 0, closed: 100, after: 40 };
     assert_eq!(
         [None, Some(late)].map(|it| covered(&restart(&asker, it, false), &voucher)),
         [Some(100), Some(40)]
@@ -157,7 +157,7 @@ fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
         replay_book(before, &mut replayed);
         replayed.learn(&crate::log::Entry::Receipts { note: &salvage_note() });
         after.receipts.restore_receipts(replayed, (0, 3, 1), false, after.purged_until());
-        assert_eq!(after.receipts.book().unwrap().untracked_until, Checkpoint::ZERO);
+        assert_eq!(after.receipts.state().unwrap().untracked_until, Checkpoint::ZERO);
         after
     };
     assert_eq!((covered(&salvage(&asker), &voucher), covered(&asker, &salvage(&voucher))), (Some(100), None));
@@ -166,7 +166,7 @@ fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
 #[test]
 fn a_salvaged_log_may_have_lost_the_note_of_a_load() {
     let before = replica(1);
-    before.receipts.seal(Checkpoint(100));
+    before.receipts.close_checkpoint(Checkpoint(100));
     let may_have_loaded = |(is_salvaged, since)| {
         let (mut replayed, after) = (ReplayedReceipts::default(), replica(2));
         replay_book(&before, &mut replayed);
@@ -177,26 +177,26 @@ fn a_salvaged_log_may_have_lost_the_note_of_a_load() {
 }
 
 #[test]
-fn a_statement_omits_the_lineages_that_do_not_fit() {
+fn a_report_omits_the_lineages_that_do_not_fit() {
     let mut source = replica(1);
     source = source.with_receipts(16_384, 1);
     for partition in 0..16_384 {
         let oldest = Checkpoint(partition.into());
         source
             .receipts
-            .book()
+            .state()
             .unwrap()
             .change(partition, |it| it.note_late(Checkpoint(1 << 30), oldest, None));
     }
-    source.receipts.seal(Checkpoint(1 << 30));
-    for (loads, number) in source.receipts.book().unwrap().loads.iter_mut().zip(0..) {
+    source.receipts.close_checkpoint(Checkpoint(1 << 30));
+    for (loads, number) in source.receipts.state().unwrap().loads.iter_mut().zip(0..) {
         *loads = Loads::from_words([u64::MAX - number, 1 << 30, 1 << 63, 1 << 63]);
     }
     let (wrapped, mut out) =
         (Wrapped { purpose: Purpose::Copy, partitions: (0..16_384).collect(), request: &[] }, Vec::new());
-    assert!(source.receipts.answer_wrapped(&wrapped, &mut out, |_| true) && out.len() <= STATEMENT_BYTES_MAX);
-    let (statement, _) = Statement::take_from(&out).unwrap();
-    assert!(statement.lineage(0).is_some() && statement.lineage(16_383).is_none());
+    assert!(source.receipts.answer_wrapped(&wrapped, &mut out, |_| true) && out.len() <= REPORT_BYTES_MAX);
+    let (report, _) = ReceiptReport::take_from(&out).unwrap();
+    assert!(report.lineage(0).is_some() && report.lineage(16_383).is_none());
     assert!(
         !replica(2).receipts.answer_wrapped(&wrapped, &mut out, |_| true),
         "those partitions do not exist"
@@ -228,7 +228,7 @@ fn a_copy_that_missed_a_delete_learns_of_the_reload_although_it_copies_nothing()
     store(&stale, 0, 10);
     pull(&voucher, &stale, 100);
     purge(&voucher, 0);
-    loaded.receipts.seal(Checkpoint(200));
+    loaded.receipts.close_checkpoint(Checkpoint(200));
     loaded.receipts.expect_load(0, &key(0), Checkpoint(10).time(), Checkpoint(200).time());
     store(&loaded, 0, 10);
     assert_eq!(covered(&stale, &voucher), Some(100));
@@ -245,7 +245,7 @@ fn a_copy_that_missed_a_delete_learns_of_the_reload_although_it_copies_nothing()
 fn a_large_load_counts_for_every_key_and_a_later_small_one_only_for_its_own() {
     let loaded = replica(1);
     let load_and_count = |keys: usize, at| {
-        loaded.receipts.seal(Checkpoint(at));
+        loaded.receipts.close_checkpoint(Checkpoint(at));
         (0..keys).for_each(|number| loaded.receipts.expect_load(0, &key(number), 1, Checkpoint(at).time()));
         let is_loaded =
             |number: &usize| loaded.receipts.may_have_loaded_since(0, &key(*number), Checkpoint(at));

@@ -3,7 +3,7 @@
 //! Invariant: a [`Listing`] is made only here, and only of a partition that one copy has listed to its end.
 
 use crate::peer::transfer::{self, Listed, Request};
-use crate::replica::receipts::{Purpose, Statement, Wrapped};
+use crate::replica::receipts::{Purpose, ReceiptReport, Wrapped};
 use crate::replica::{Replica, listing};
 use crate::storage::digest::{ALL_LEAVES, LEAVES, leaf_of};
 use std::collections::VecDeque;
@@ -32,8 +32,8 @@ pub(super) enum Format {
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) partition: u16,
-    /// The voucher's statement that came with the partition's first page.
-    pub(super) statement: Option<Arc<Statement>>,
+    /// The voucher's receipt report that came with the partition's first page.
+    pub(super) report: Option<Arc<ReceiptReport>>,
     /// The hashes of the listed keys, sorted once the listing is complete. A collision only keeps a record.
     hashes: Vec<u64>,
     is_truncated: bool,
@@ -101,12 +101,11 @@ impl Lister {
         response: &[u8],
         counts: impl Fn(&Listed) -> bool,
     ) -> Option<Vec<Listing>> {
-        let (statement, page) = self.decode(response)?;
+        let (report, page) = self.decode(response)?;
         let (finished, keys) = transfer::keys(page.body)?;
         ((0 < finished || page.cursor != 0) && finished <= self.ranges.len()).then_some(())?;
         let is_same_copy = self.partial.as_ref().is_none_or(|partial| {
-            let [before, now] =
-                [&partial.statement, &statement].map(|it| it.as_ref()?.copy(partial.partition));
+            let [before, now] = [&partial.report, &report].map(|it| it.as_ref()?.copy(partial.partition));
             before == now
         });
         if !page.is_complete {
@@ -127,12 +126,8 @@ impl Lister {
         rest.is_empty().then_some(())?;
         let mut listings = Vec::new();
         for (at, (partition, keys)) in by_range.into_iter().enumerate() {
-            let new = || Listing {
-                partition,
-                statement: statement.clone(),
-                hashes: Vec::new(),
-                is_truncated: false,
-            };
+            let new =
+                || Listing { partition, report: report.clone(), hashes: Vec::new(), is_truncated: false };
             let listing = self.partial.get_or_insert_with(new);
             listing.hashes.extend(keys.iter().filter(|it| counts(it)).map(|it| xxh3_64(it.key.as_bytes())));
             listing.is_truncated |= self.format == Format::Leaves && keys.len() == LEGACY_LEAF_KEYS_MAX;
@@ -146,13 +141,13 @@ impl Lister {
         Some(listings)
     }
 
-    /// Splits a response into its statement, if any, and its page. `is_complete` says whether the page may be pruned against.
-    fn decode<'a>(&self, response: &'a [u8]) -> Option<(Option<Arc<Statement>>, Page<'a>)> {
+    /// Splits a response into its report, if any, and its page. `is_complete` says whether the page may be pruned against.
+    fn decode<'a>(&self, response: &'a [u8]) -> Option<(Option<Arc<ReceiptReport>>, Page<'a>)> {
         let unconditional = |bytes| Some(Page { is_complete: true, ..Page::decode(bytes)? });
         Some(match self.format {
             Format::Receipts => {
-                let (statement, rest) = Statement::take_from(response)?;
-                (Some(Arc::new(statement)), unconditional(rest)?)
+                let (report, rest) = ReceiptReport::take_from(response)?;
+                (Some(Arc::new(report)), unconditional(rest)?)
             }
             Format::Origin(_) | Format::Paged { must_be_in_sync: true } => (None, Page::decode(response)?),
             Format::Paged { must_be_in_sync: false } => (None, unconditional(response)?),

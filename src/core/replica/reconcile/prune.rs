@@ -241,8 +241,8 @@ impl Prune {
                     replica.hints.roll_back(&key, version);
                     self.dropped += 1;
                     outbox.count(Metric::ValuesPruned);
-                    outbox.count_many(Metric::ValuesPrunedByContact, listing.statement.is_none().into());
-                } else if voucher.retains_tombstones && listing.statement.is_some() {
+                    outbox.count_many(Metric::ValuesPrunedByContact, listing.report.is_none().into());
+                } else if voucher.retains_tombstones && listing.report.is_some() {
                     voucher.uncovered.push(partition, key, version);
                 }
             }
@@ -263,7 +263,7 @@ impl Prune {
 impl Assumed {
     /// Whether a receipt may be missing although the copy has had this node's values.
     fn applies(&self, local: &Local, listing: &Listing) -> bool {
-        let theirs = listing.statement.as_ref().map_or(0, |it| it.untracked_until().time());
+        let theirs = listing.report.as_ref().map_or(0, |it| it.untracked_until().time());
         let is_untracked = local.was_untracked_at(self.synced_until)
             || (self.synced_until - DEPARTURE_MARGIN).as_nanos() < theirs;
         is_untracked && !self.times.is_empty()
@@ -271,12 +271,12 @@ impl Assumed {
 }
 
 /// Which local values the voucher's copy once had: the period of their version times, and a period to exclude from it.
-/// `None` if the voucher's statement has no applicable receipt.
+/// `None` if the voucher's receipt report has no applicable receipt.
 fn times_held(local: &Local, listing: &Listing, assumed: &Assumed) -> Option<(Period, Period)> {
     let (replica, none) = (&local.replica, Period::default());
     let before = |time: u64| Period { from: 0, until: time.saturating_sub(1) };
-    Some(match &listing.statement {
-        Some(statement) => (before(replica.receipts.covered_by(listing.partition, statement)?.time()), none),
+    Some(match &listing.report {
+        Some(report) => (before(replica.receipts.covered_by(listing.partition, report)?.time()), none),
         None => {
             let end = replica.receipts.unchanged_since(listing.partition, assumed.times.until + 1);
             (Period { from: assumed.times.from, ..before(end) }, assumed.except)

@@ -16,7 +16,7 @@ use crate::ids::{RequestKey, Version};
 use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
 use crate::storage::retained::RetainedTombstones;
-use crate::storage::running_checksum::{Arrivals, Checkpoint, Tally};
+use crate::storage::running_checksum::{Arrivals, Checkpoint, RunningChecksum};
 use crate::storage::{
     Budget, Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition,
     Record, Scan, Tombstone, Usage, Visitor, Written,
@@ -192,16 +192,16 @@ impl Engine for Tiered {
         Some(shard.write_in_tier(place, key, old, record, limit(may_use_reserve), &self.ram.shards))
     }
 
-    fn seal(&self, checkpoint: Checkpoint) -> Arrivals {
-        self.ram.seal(checkpoint)
+    fn close_checkpoint(&self, checkpoint: Checkpoint) -> Arrivals {
+        self.ram.close_checkpoint(checkpoint)
     }
 
-    fn tally(&self, partition: u16) -> Tally {
-        self.ram.tally(partition)
+    fn checksum(&self, partition: u16) -> RunningChecksum {
+        self.ram.checksum(partition)
     }
 
-    fn restart_tally(&self, partition: u16) {
-        self.ram.restart_tally(partition);
+    fn restart_checksum(&self, partition: u16) {
+        self.ram.restart_checksum(partition);
     }
 
     fn write_if(

@@ -1,5 +1,5 @@
-//! Keeps a shard's [tallies](crate::storage::running_checksum), and notices the values that arrive after their checkpoint
-//! was sealed.
+//! Keeps a shard's [running checksums](crate::storage::running_checksum), and notices the values that arrive after their
+//! checkpoint was closed.
 //!
 //! Invariant: a late value is reported in the log before the value itself, under the same lock.
 
@@ -9,18 +9,19 @@ use crate::log::Entry;
 use crate::storage::digest::hash_of;
 use crate::storage::ram::Place;
 use crate::storage::ram::layout::Header;
-use crate::storage::running_checksum::{Arrivals, Checkpoint, Tally};
+use crate::storage::running_checksum::{Arrivals, Checkpoint, RunningChecksum};
 use crate::storage::{Record, Written};
 use std::collections::BTreeMap;
 use violet_client::Key;
 
-/// One shard's tallies, and the partitions that have stored late values.
+/// One shard's running checksums, and the partitions that have stored late values.
 #[derive(Debug, Default)]
 pub(super) struct Intake {
-    sealed: Checkpoint,
+    closed: Checkpoint,
     newest: Checkpoint,
-    /// The tallies by partition slot, up to the highest slot that was ever read. A node without other replicas keeps none.
-    tallies: Vec<Tally>,
+    /// The running checksums by partition slot, up to the highest slot that was ever read. A node without other replicas
+    /// keeps none.
+    checksums: Vec<RunningChecksum>,
     late: BTreeMap<u16, Checkpoint>,
     /// The engine's shard count, which maps slots to partitions.
     shards: usize,
@@ -34,7 +35,7 @@ impl Shard {
     pub(super) fn note_arrival(&mut self, slot: usize, version: Version) {
         let after = Checkpoint::before(version.time);
         self.intake.newest = self.intake.newest.max(after);
-        if after < self.intake.sealed {
+        if after < self.intake.closed {
             self.note_late(slot, after);
         }
     }
@@ -42,7 +43,7 @@ impl Shard {
     #[cold]
     #[inline(never)]
     fn note_late(&mut self, slot: usize, after: Checkpoint) {
-        let Intake { sealed, late, shards, is_copying, .. } = &mut self.intake;
+        let Intake { closed, late, shards, is_copying, .. } = &mut self.intake;
         let partition = (slot * *shards + self.number) as u16;
         if *is_copying || late.get(&partition).is_some_and(|known| *known <= after) {
             return;
@@ -51,20 +52,20 @@ impl Shard {
         if let Some(log) = &self.log {
             log.append_unchanged(
                 self.number,
-                &Entry::LateValue { partition, sealed: sealed.0, after: after.0 },
+                &Entry::LateValue { partition, closed: closed.0, after: after.0 },
             );
         }
     }
 
-    /// Adds a value to the tally of its partition.
+    /// Adds a value to the running checksum of its partition.
     #[inline(always)]
     pub(super) fn count_value(&mut self, slot: usize, version: Version, hash: impl FnOnce() -> u64) {
-        if let Some(tally) = self.intake.tallies.get_mut(slot) {
-            tally.add(Checkpoint::before(version.time), hash());
+        if let Some(checksum) = self.intake.checksums.get_mut(slot) {
+            checksum.add(Checkpoint::before(version.time), hash());
         }
     }
 
-    /// Rejects a record that is not newer. A superseded value is still added to the tally, because other replicas have
+    /// Rejects a record that is not newer. A superseded value is still added to the running checksum, because other replicas have
     /// stored it.
     #[cold]
     #[inline(never)]
@@ -76,8 +77,8 @@ impl Shard {
         record: &Record<'_>,
     ) -> Written {
         if record.value.is_some() && record.version < old.header.version {
-            // A duplicate counts again. The tallies must be compared before a reload elsewhere can cancel that out.
-            self.intake.newest = self.intake.newest.max(self.intake.sealed);
+            // A duplicate counts again. The running checksums must be compared before a reload elsewhere can cancel that out.
+            self.intake.newest = self.intake.newest.max(self.intake.closed);
             self.count_value(place.slot, record.version, || {
                 hash_of(key, &Header::of(place.slot, key, record).meta())
             });
@@ -93,23 +94,28 @@ impl Shard {
         written
     }
 
-    /// See [`Engine::seal`](crate::storage::Engine::seal).
-    pub(in super::super) fn seal(&mut self, checkpoint: Checkpoint, shards: usize, arrivals: &mut Arrivals) {
-        (self.intake.sealed, self.intake.shards) = (checkpoint, shards);
+    /// See [`Engine::close_checkpoint`](crate::storage::Engine::close_checkpoint).
+    pub(in super::super) fn close_checkpoint(
+        &mut self,
+        checkpoint: Checkpoint,
+        shards: usize,
+        arrivals: &mut Arrivals,
+    ) {
+        (self.intake.closed, self.intake.shards) = (checkpoint, shards);
         arrivals.newest = arrivals.newest.max(self.intake.newest);
         arrivals.late.extend(std::mem::take(&mut self.intake.late));
     }
 
-    pub(in super::super) fn tally(&mut self, slot: usize) -> Tally {
-        for slot in self.intake.tallies.len()..=slot {
-            self.intake.tallies.push(Tally::new(self.digest(slot).root()));
+    pub(in super::super) fn checksum(&mut self, slot: usize) -> RunningChecksum {
+        for slot in self.intake.checksums.len()..=slot {
+            self.intake.checksums.push(RunningChecksum::new(self.digest(slot).root()));
         }
-        self.intake.tallies[slot]
+        self.intake.checksums[slot]
     }
 
-    pub(in super::super) fn restart_tally(&mut self, slot: usize) {
-        if slot < self.intake.tallies.len() {
-            self.intake.tallies[slot] = Tally::new(self.digest(slot).root());
+    pub(in super::super) fn restart_checksum(&mut self, slot: usize) {
+        if slot < self.intake.checksums.len() {
+            self.intake.checksums[slot] = RunningChecksum::new(self.digest(slot).root());
         }
     }
 }
