@@ -199,7 +199,7 @@ pub struct Bugs {
     pub bundles_skip_fsync: bool,
     /// A member with unconfirmed writes answers a read.
     pub reads_see_unconfirmed_writes: bool,
-    /// A member vouches for a group of reads in any epoch.
+    /// A member validates a group of reads in any epoch.
     pub checks_ignore_epochs: bool,
     /// A newcomer joins with a copy that differs from the frozen head.
     pub last_delta_is_skipped: bool,

@@ -173,7 +173,7 @@ pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
             ..QUIET
         },
         goals: &[NEWCOMER_SERVES],
-        mutations: &[ReadKeepsVouchesOfEarlierEpoch],
+        mutations: &[ReadKeepsValidationsOfEarlierEpoch],
     },
     Search {
         name: "chain/rejoin",
@@ -279,7 +279,7 @@ pub const CHAIN: &[Search<chain::Bounds, Goal, chain::Mutation>] = &[
             ..QUIET
         },
         goals: &[REPLACED, LOST],
-        mutations: &[SealedHeadVouches, ProposalIgnoresEpoch, EarlierProcessIsActivated],
+        mutations: &[SealedHeadValidates, ProposalIgnoresEpoch, EarlierProcessIsActivated],
     },
     Search {
         name: "chain/replace",

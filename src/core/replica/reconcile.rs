@@ -2,11 +2,11 @@
 //! docs/internals/repair.md.
 //!
 //! After a restart, a restore or a salvage ([`directory`]), and after a pause or a network partition ([`returns`]), the node asks the
-//! other members which tombstones they have collected. If it may have missed one, they become its *vouchers*, and it
+//! other members which tombstones they have collected. If it may have missed one, they become its *reference nodes*, and it
 //! [prunes](prune) against their listings.
 //!
-//! Invariant: while a reachable voucher has yet to answer or to list, the node ends no sync and shares no record. The check with
-//! a voucher that fails is deferred until it returns.
+//! Invariant: while a reachable reference node has yet to answer or to list, the node ends no sync and shares no record.
+//! The check with a reference node that fails is deferred until it returns.
 
 mod absences;
 mod directory;

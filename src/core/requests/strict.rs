@@ -259,7 +259,9 @@ impl Strict {
             }
             Some(Body::Bundle(bodies)) if !output.is_bundled() => self.on_bundle(turn, from, bodies),
             Some(Body::Check(check)) => self.replication.on_check(turn, output, sender, check),
-            Some(Body::Vouch { token, vouched }) => self.replication.on_vouch(turn, sender, token, vouched),
+            Some(Body::Validated { token, validated }) => {
+                self.replication.on_validated(turn, sender, token, validated)
+            }
             Some(Body::Fetch(key, version)) => self.replication.on_fetch(turn, from, bytes, &key, version),
             Some(Body::Fetched(key, version, value)) => {
                 self.replication.on_fetched(turn, key, version, value)

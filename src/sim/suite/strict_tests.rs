@@ -35,7 +35,7 @@ fn every_profile_is_linearizable() {
         let options = options(1_000, profile);
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
-        for kind in ["Bundle", "Check", "Vouch", "Replies", "bundles", "pieces"] {
+        for kind in ["Bundle", "Check", "Validated", "Replies", "bundles", "pieces"] {
             assert!(profile.is_scripted() || run.batch_frames.contains(kind), "{profile:?} sends no {kind}");
         }
     }

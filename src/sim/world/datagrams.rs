@@ -79,7 +79,7 @@ fn note_strict(history: &mut History, body: &[u8]) {
             bodies.for_each(|body| note_strict(history, body));
         }
         Some(Body::Check(_)) => _ = history.batch_frames.insert("Check"),
-        Some(Body::Vouch { .. }) => _ = history.batch_frames.insert("Vouch"),
+        Some(Body::Validated { .. }) => _ = history.batch_frames.insert("Validated"),
         _ => {}
     }
 }

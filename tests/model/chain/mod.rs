@@ -61,9 +61,9 @@ pub struct Bounds {
 /// A rule that the glue breaks on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    SealedHeadVouches,
+    SealedHeadValidates,
     ReadSkipsMembers,
-    ReadKeepsVouchesOfEarlierEpoch,
+    ReadKeepsValidationsOfEarlierEpoch,
     UndrainedMemberAnswers,
     GroupedReadSeesUnconfirmedWrite,
     CheckSkipsMembers,
@@ -177,7 +177,7 @@ pub enum Action {
     ForwardRead,
     /// A member executes a read of a batch.
     BeginGroupedRead(Id),
-    Vouch(Id),
+    Validated(Id),
     EndCheck,
     /// A message arrives. The receiver of an offer believes in this target.
     Deliver(Message, Option<&'static [Id]>),
@@ -260,7 +260,7 @@ impl Model for ChainModel {
             Action::BeginRead(id) => self.read(state, Read::begin(state, id)),
             Action::ForwardRead => self.read(state, state.read?),
             Action::BeginGroupedRead(id) => self.begin_grouped_read(state, id),
-            Action::Vouch(id) => self.vouch(state, id),
+            Action::Validated(id) => self.validate(state, id),
             Action::EndCheck => state.end_check(),
             Action::Deliver(Message::Write { to, epoch, sequence, request, ordered_in }, _) => {
                 self.on_write(state, to, (epoch, sequence), request, ordered_in)

@@ -1,4 +1,5 @@
-//! The glue of the server's `read_groups.rs`: a member reads its copy, and replies once the others have vouched, in any order.
+//! The glue of the server's `read_groups.rs`: a member reads its copy, and replies once the others have validated it, in
+//! any order.
 //!
 //! The partition has one key, so a member has no unconfirmed write of it only if it is drained. A read that is declined
 //! starts again as a single one, which the other searches cover.
@@ -10,7 +11,7 @@ use crate::strict::chains::{Epoch, Id, Ids};
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub struct GroupedRead {
     pub epoch: Epoch,
-    /// The members that have not vouched yet.
+    /// The members that have not validated it yet.
     pub waiting: Ids,
     /// What it has read.
     pub data: History,
@@ -24,7 +25,7 @@ impl ChainModel {
             _ if !self.bounds.has_grouped_reads => {}
             None => actions.extend(state.all_nodes().map(|(id, _)| Action::BeginGroupedRead(id))),
             Some(read) if read.waiting.is_empty() => actions.push(Action::EndCheck),
-            Some(read) => actions.extend(read.waiting.iter().map(|id| Action::Vouch(*id))),
+            Some(read) => actions.extend(read.waiting.iter().map(|id| Action::Validated(*id))),
         }
     }
 
@@ -32,7 +33,7 @@ impl ChainModel {
     pub(super) fn begin_grouped_read(&self, state: &State, id: Id) -> Option<State> {
         let (link, data) = (&state.node(id).link, state.node(id).data.clone());
         let is_committed = link.is_drained() || self.has(Mutation::GroupedReadSeesUnconfirmedWrite);
-        if !link.vouches_for(link.epoch()) || !is_committed {
+        if !link.validates(link.epoch()) || !is_committed {
             return None;
         }
         let mut waiting: Ids = link.members().iter().copied().filter(|member| *member != id).collect();
@@ -43,10 +44,10 @@ impl ChainModel {
         Some(State { grouped_read: Some(read), ..state.clone() })
     }
 
-    /// `Strict::on_check` and `on_vouch`.
-    pub(super) fn vouch(&self, state: &State, id: Id) -> Option<State> {
+    /// `Strict::on_check` and `on_validated`.
+    pub(super) fn validate(&self, state: &State, id: Id) -> Option<State> {
         let (link, mut read) = (&state.node(id).link, state.grouped_read.clone()?);
-        let holds = link.vouches_for(read.epoch)
+        let holds = link.validates(read.epoch)
             || self.has(Mutation::CheckIgnoresEpoch)
             || (self.has(Mutation::CheckIgnoresSeal) && link.epoch() == read.epoch);
         read.waiting.retain(|member| *member != id);

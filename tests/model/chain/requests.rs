@@ -13,14 +13,14 @@ use crate::strict::compare::{Label, Position};
 pub struct Read {
     pub to: Id,
     epoch: Epoch,
-    vouched: u8,
+    validated: u8,
     /// How many writes had been shown when it began.
     pub shown: usize,
 }
 
 impl Read {
     pub fn begin(state: &State, to: Id) -> Self {
-        Self { to, epoch: 0, vouched: 0, shown: state.shown.len() }
+        Self { to, epoch: 0, validated: 0, shown: state.shown.len() }
     }
 }
 
@@ -128,20 +128,20 @@ impl ChainModel {
         if link.epoch() < read.epoch || link.members().is_empty() {
             return Routed::Hold;
         }
-        let is_same = read.epoch == link.epoch() || self.has(Mutation::ReadKeepsVouchesOfEarlierEpoch);
-        let mut vouched = if is_same { read.vouched } else { 0 };
+        let is_same = read.epoch == link.epoch() || self.has(Mutation::ReadKeepsValidationsOfEarlierEpoch);
+        let mut validated = if is_same { read.validated } else { 0 };
         if let Some(place) = link.place() {
-            if !link.vouches_for(link.epoch()) && !self.has(Mutation::SealedHeadVouches) {
+            if !link.validates(link.epoch()) && !self.has(Mutation::SealedHeadValidates) {
                 return Routed::Hold;
             }
-            vouched |= if self.has(Mutation::ReadSkipsMembers) { u8::MAX } else { 1 << place };
+            validated |= if self.has(Mutation::ReadSkipsMembers) { u8::MAX } else { 1 << place };
         }
-        let unvisited = (0..).zip(link.members()).find(|(place, _)| vouched >> place & 1 == 0);
+        let unvisited = (0..).zip(link.members()).find(|(place, _)| validated >> place & 1 == 0);
         let may_answer = link.is_drained() || self.has(Mutation::UndrainedMemberAnswers);
         let tail = link.members().last().filter(|_| !may_answer || link.place().is_none());
         match unvisited.map(|(_, next)| next).or(tail) {
             Some(&to) if to == read.to => Routed::Hold,
-            Some(&to) => Routed::Forward(Read { to, epoch: link.epoch(), vouched, ..read }),
+            Some(&to) => Routed::Forward(Read { to, epoch: link.epoch(), validated, ..read }),
             None => Routed::Answer,
         }
     }

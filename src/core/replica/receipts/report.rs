@@ -29,7 +29,7 @@ pub enum Purpose {
     /// Lineages, for the records of a transfer.
     Copy,
     /// Receipts, for a listing to prune against.
-    Vouch,
+    Reference,
 }
 
 /// A bulk request whose response is to start with a [`ReceiptReport`].

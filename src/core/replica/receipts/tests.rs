@@ -53,34 +53,34 @@ pub(in crate::replica) fn pull(target: &Replica, source: &Replica, at: u32) {
     pull_while(target, source, at, || {});
 }
 
-fn covered(asker: &Replica, voucher: &Replica) -> Option<u32> {
-    let report = voucher.receipts.report(&[0].into_iter().collect(), Purpose::Vouch).unwrap();
+fn covered(asker: &Replica, reference: &Replica) -> Option<u32> {
+    let report = reference.receipts.report(&[0].into_iter().collect(), Purpose::Reference).unwrap();
     asker.receipts.covered_by(0, &report).map(|it| it.0)
 }
 
 #[test]
 fn a_late_value_lowers_what_a_receipt_covers_until_the_next_one() {
-    let [asker, voucher] = [1, 2].map(replica);
+    let [asker, reference] = [1, 2].map(replica);
     store(&asker, 0, 10);
-    assert_eq!(covered(&asker, &voucher), None);
-    pull(&voucher, &asker, 100);
+    assert_eq!(covered(&asker, &reference), None);
+    pull(&reference, &asker, 100);
     store(&asker, 1, 100);
-    assert_eq!(covered(&asker, &voucher), Some(100));
+    assert_eq!(covered(&asker, &reference), Some(100));
     store(&asker, 2, 40);
-    assert_eq!(covered(&asker, &voucher), Some(40));
-    pull(&voucher, &asker, 101);
-    assert_eq!(covered(&asker, &voucher), Some(101));
+    assert_eq!(covered(&asker, &reference), Some(40));
+    pull(&reference, &asker, 101);
+    assert_eq!(covered(&asker, &reference), Some(101));
 }
 
 #[test]
 fn new_replicas_on_both_sides_inherit_the_proof() {
-    let [asker, voucher, new_asker, new_voucher] = [1, 2, 3, 4].map(replica);
+    let [asker, reference, new_asker, new_reference] = [1, 2, 3, 4].map(replica);
     store(&asker, 0, 10);
-    pull(&voucher, &asker, 100);
+    pull(&reference, &asker, 100);
     store(&new_asker, 1, 150);
     pull(&new_asker, &asker, 200);
-    pull(&new_voucher, &voucher, 200);
-    assert_eq!(covered(&new_asker, &new_voucher), Some(100));
+    pull(&new_reference, &reference, 200);
+    assert_eq!(covered(&new_asker, &new_reference), Some(100));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn each_kind_of_loss_voids_receipts_and_the_pulls_that_it_interrupts() {
         pull(&after, &asker, 100);
         pull_while(&of_loser, &after, 100, || lose(&after));
         pull_while(&during, &asker, 100, || lose(&during));
-        assert_eq!([after, during, of_loser].map(|voucher| covered(&asker, &voucher)), [None; 3]);
+        assert_eq!([after, during, of_loser].map(|reference| covered(&asker, &reference)), [None; 3]);
     }
 }
 
@@ -128,9 +128,9 @@ fn replay_book(replica: &Replica, replayed: &mut ReplayedReceipts) {
 
 #[test]
 fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_receipts() {
-    let [asker, voucher] = [1, 2].map(replica);
+    let [asker, reference] = [1, 2].map(replica);
     store(&asker, 0, 10);
-    pull(&voucher, &asker, 100);
+    pull(&reference, &asker, 100);
     let restart = |before: &Replica, first: Option<crate::log::Entry<'_>>, is_salvaged| {
         let mut replayed = ReplayedReceipts::default();
         first.inspect(|entry| replayed.learn(entry));
@@ -141,17 +141,17 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
     };
     let late = crate::log::Entry::LateValue { partition: 0, closed: 100, after: 40 };
     assert_eq!(
-        [None, Some(late)].map(|it| covered(&restart(&asker, it, false), &voucher)),
+        [None, Some(late)].map(|it| covered(&restart(&asker, it, false), &reference)),
         [Some(100), Some(40)]
     );
-    assert_eq!([false, true].map(|it| covered(&asker, &restart(&voucher, None, it))), [Some(100), None]);
+    assert_eq!([false, true].map(|it| covered(&asker, &restart(&reference, None, it))), [Some(100), None]);
 }
 
 #[test]
-fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
-    let [asker, voucher] = [1, 2].map(replica);
+fn a_salvaged_copy_of_a_log_is_no_reference_and_still_prunes_by_receipt() {
+    let [asker, reference] = [1, 2].map(replica);
     store(&asker, 0, 10);
-    pull(&voucher, &asker, 100);
+    pull(&reference, &asker, 100);
     let salvage = |before: &Replica| {
         let (mut replayed, after) = (ReplayedReceipts::default(), replica(3));
         replay_book(before, &mut replayed);
@@ -160,7 +160,10 @@ fn a_salvaged_copy_of_a_log_vouches_for_nothing_and_still_prunes_by_receipt() {
         assert_eq!(after.receipts.state().unwrap().untracked_until, Checkpoint::ZERO);
         after
     };
-    assert_eq!((covered(&salvage(&asker), &voucher), covered(&asker, &salvage(&voucher))), (Some(100), None));
+    assert_eq!(
+        (covered(&salvage(&asker), &reference), covered(&asker, &salvage(&reference))),
+        (Some(100), None)
+    );
 }
 
 #[test]
@@ -204,8 +207,8 @@ fn a_report_omits_the_lineages_that_do_not_fit() {
 }
 
 #[test]
-fn a_replay_that_drops_items_by_its_own_clock_vouches_for_nothing() {
-    let vouches = [false, true].map(|drops| {
+fn a_replay_that_drops_items_by_its_own_clock_is_no_reference() {
+    let is_reference = [false, true].map(|drops| {
         let replica = replica(1);
         assert!(set(&replica, 0, (2, 0), 1) && set(&replica, 1, (2, 1), 1));
         if drops {
@@ -219,21 +222,21 @@ fn a_replay_that_drops_items_by_its_own_clock_vouches_for_nothing() {
         );
         replica.receipts.receipted().contains(0)
     });
-    assert_eq!(vouches, [true, false]);
+    assert_eq!(is_reference, [true, false]);
 }
 
 #[test]
 fn a_copy_that_missed_a_delete_learns_of_the_reload_although_it_copies_nothing() {
-    let [stale, voucher, loaded] = [1, 2, 3].map(replica);
+    let [stale, reference, loaded] = [1, 2, 3].map(replica);
     store(&stale, 0, 10);
-    pull(&voucher, &stale, 100);
-    purge(&voucher, 0);
+    pull(&reference, &stale, 100);
+    purge(&reference, 0);
     loaded.receipts.close_checkpoint(Checkpoint(200));
     loaded.receipts.expect_load(0, &key(0), Checkpoint(10).time(), Checkpoint(200).time());
     store(&loaded, 0, 10);
-    assert_eq!(covered(&stale, &voucher), Some(100));
+    assert_eq!(covered(&stale, &reference), Some(100));
     pull(&stale, &loaded, 201);
-    assert_eq!(covered(&stale, &voucher), Some(10));
+    assert_eq!(covered(&stale, &reference), Some(10));
     assert_eq!(
         [201, 202].map(|at| stale.receipts.may_have_loaded_since(0, &key(0), Checkpoint(at))),
         [true, false]

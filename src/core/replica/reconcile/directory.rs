@@ -165,7 +165,7 @@ impl DirectoryCheck {
         });
     }
 
-    /// Chooses the vouchers among the members whose answers are new.
+    /// Chooses the reference nodes among the members whose answers are new.
     fn decide(&mut self, local: &Local, turn: &Turn<'_>) -> Prune {
         let (stored, mut prune) = (&self.stored, Prune::default());
         let lost_until = self.salvage.as_ref().map(Salvage::lost_until);

@@ -1,4 +1,4 @@
-//! Lists the keys of a voucher, page by page. Only keys and versions are transferred.
+//! Lists the keys of a reference node, page by page. Only keys and versions are transferred.
 //!
 //! Invariant: a [`Listing`] is made only here, and only of a partition that one copy has listed to its end.
 
@@ -13,9 +13,9 @@ use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The first byte of the bulk request. The latest acceptable origin and a [`PageRequest`] follow.
-const VOUCH: u8 = 40;
+const LIST_REFERENCE: u8 = 40;
 
-/// The kind of listing request that a voucher gets.
+/// The kind of listing request that a reference node gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// Each page comes with its receipts.
@@ -28,11 +28,11 @@ pub(super) enum Format {
     Leaves,
 }
 
-/// The keys that a voucher has in one partition.
+/// The keys that a reference node has in one partition.
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) partition: u16,
-    /// The voucher's receipt report that came with the partition's first page.
+    /// The reference node's receipt report that came with the partition's first page.
     pub(super) report: Option<Arc<ReceiptReport>>,
     /// The hashes of the listed keys, sorted once the listing is complete. A collision only keeps a record.
     hashes: Vec<u64>,
@@ -45,7 +45,7 @@ impl Listing {
     }
 }
 
-/// The listing of one voucher's partitions. A failed request changes nothing, and is simply repeated.
+/// The listing of one reference node's partitions. A failed request changes nothing, and is simply repeated.
 #[derive(Debug)]
 pub(super) struct Lister {
     format: Format,
@@ -53,7 +53,7 @@ pub(super) struct Lister {
     ranges: VecDeque<(u16, u32)>,
     cursor: u64,
     partial: Option<Listing>,
-    /// This many partitions are requested one at a time, to find those for which the voucher has stopped vouching.
+    /// This many partitions are requested one at a time, to find those for which the member is no longer a reference.
     singly: usize,
 }
 
@@ -79,13 +79,14 @@ impl Lister {
         let count = if 0 < self.singly { 1 } else { ranges_max };
         let ranges = self.ranges.iter().take(count).copied().collect();
         let page = PageRequest { with_values: false, cursor: self.cursor, ranges };
-        let vouch = |origin_max: u64| [&[VOUCH][..], &origin_max.to_le_bytes(), &page.encode()].concat();
+        let list_reference =
+            |origin_max: u64| [&[LIST_REFERENCE][..], &origin_max.to_le_bytes(), &page.encode()].concat();
         match self.format {
             Format::Receipts => {
                 let partitions = self.partitions().take(count).collect();
-                Wrapped { purpose: Purpose::Vouch, partitions, request: &vouch(0) }.encode()
+                Wrapped { purpose: Purpose::Reference, partitions, request: &list_reference(0) }.encode()
             }
-            Format::Origin(origin_max) => vouch(origin_max),
+            Format::Origin(origin_max) => list_reference(origin_max),
             Format::Paged { .. } => page.encode(),
             Format::Leaves => {
                 let mut request = Vec::new();
@@ -156,18 +157,20 @@ impl Lister {
     }
 }
 
-/// The voucher's side: lists keys, and says whether it `vouches` for their partitions with the requested origin. It needs no check
-/// of its own data, because no value leaves. Returns `false` for any other request.
+/// The reference node's side: lists keys, and says whether `is_reference` holds for their partitions with the requested
+/// origin. It needs no check of its own data, because no value leaves. Returns `false` for any other request.
 pub fn answer(
     replica: &Replica,
-    vouches: impl Fn(u16, u64) -> bool,
+    is_reference: impl Fn(u16, u64) -> bool,
     request: &[u8],
     out: &mut Vec<u8>,
 ) -> bool {
-    let Some((origin_max, page)) = request.strip_prefix(&[VOUCH]).and_then(<[u8]>::split_first_chunk) else {
+    let Some((origin_max, page)) =
+        request.strip_prefix(&[LIST_REFERENCE]).and_then(<[u8]>::split_first_chunk)
+    else {
         return false;
     };
-    let is_complete = |partition| vouches(partition, u64::from_le_bytes(*origin_max));
+    let is_complete = |partition| is_reference(partition, u64::from_le_bytes(*origin_max));
     PageRequest::decode(page).is_some_and(|page| !page.with_values)
         && listing::answer(replica, &is_complete, &mut |_, _, _| unreachable!("no value is read"), page, out)
 }

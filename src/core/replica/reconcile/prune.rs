@@ -1,10 +1,11 @@
 //! Drops the values whose tombstones this node has missed.
 //!
 //! Invariant: a value is dropped only against a completed [`Listing`] that lacks it, from a copy whose
-//! [receipts](crate::replica::receipts) cover it. A value that the voucher has stays, so two members can prune against each other.
-//! The voucher is asked about each [uncovered](super::uncovered) value.
+//! [receipts](crate::replica::receipts) cover it. A value that the reference node has stays, so two members can prune
+//! against each other.
+//! The reference node is asked about each [uncovered](super::uncovered) value.
 //!
-//! Older releases keep no receipts. Where one was involved and no receipt applies, the voucher's own last contact decides.
+//! Older releases keep no receipts. Where one was involved and no receipt applies, the reference node's own last contact decides.
 
 use super::listing::{Format, Lister, Listing};
 use super::uncovered::Uncovered;
@@ -27,46 +28,46 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Sets the tickets apart from those of anti-entropy, which count from 1.
 const TICKET_MARK: u64 = 1 << 63;
 
-/// What a voucher without a receipt is assumed to have had.
+/// What a reference node without a receipt is assumed to have had.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Assumed {
     /// The version times, which end [`DEPARTURE_MARGIN`] before its last contact with this node.
     pub(super) times: Period,
     /// The version times excluded from `times`, because the log marks their writes as unreplicated.
     pub(super) except: Period,
-    /// When this node was last in sync with the voucher. The voucher's copies must go back that far.
+    /// When this node was last in sync with the reference node. The reference node's copies must go back that far.
     pub(super) synced_until: Instant,
-    /// The voucher has been in sync since it started.
+    /// The reference node has been in sync since it started.
     pub(super) is_live: bool,
 }
 
 /// A member to prune against.
 #[derive(Debug)]
-pub(super) struct Voucher {
+pub(super) struct Reference {
     member: MemberId,
-    /// The generation of the voucher's process. After a restart it may have other data.
+    /// The generation of the reference node's process. After a restart it may have other data.
     generation: Generation,
     assumed: Assumed,
     lister: Lister,
-    /// The partitions to list again under [`Assumed`], because the voucher has no receipt for them.
+    /// The partitions to list again under [`Assumed`], because the reference node has no receipt for them.
     unreceipted: Vec<u16>,
-    /// The voucher's release answers lookups of `uncovered` values. These lookups precede the next listing request.
+    /// The reference node's release answers lookups of `uncovered` values. These lookups precede the next listing request.
     retains_tombstones: bool,
     uncovered: Uncovered,
 }
 
-/// One pruning run, which compares the local records with each voucher's listing in turn.
+/// One pruning run, which compares the local records with each reference node's listing in turn.
 #[derive(Debug, Default)]
 pub(super) struct Prune {
-    /// The remaining vouchers. The last one is being listed.
-    vouchers: Vec<Voucher>,
-    failed: Vec<Voucher>,
-    /// The current voucher's completed listings, and where the local scan for the last one continues.
+    /// The remaining reference nodes. The last one is being listed.
+    references: Vec<Reference>,
+    failed: Vec<Reference>,
+    /// The current reference node's completed listings, and where the local scan for the last one continues.
     listings: Vec<Listing>,
     scan_cursor: Cursor,
     in_flight: Option<u64>,
     is_retrying: bool,
-    /// The partitions that were compared with at least one voucher.
+    /// The partitions that were compared with at least one reference node.
     pruned: PartitionSet,
     /// The run does not end before this local time.
     pub(super) lasts_until: Instant,
@@ -75,7 +76,7 @@ pub(super) struct Prune {
 }
 
 impl Prune {
-    /// Adds a voucher for those of its partitions that have records here.
+    /// Adds a reference node for those of its partitions that have records here.
     pub(super) fn add(
         &mut self,
         local: &Local,
@@ -100,7 +101,7 @@ impl Prune {
             local.replica.partitions_held().into_iter().filter(|it| vouched.contains(*it)),
         );
         if lister.partitions().next().is_some() {
-            self.vouchers.push(Voucher {
+            self.references.push(Reference {
                 member,
                 generation: peer.generation(),
                 assumed,
@@ -114,12 +115,13 @@ impl Prune {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.vouchers.is_empty()
+        self.references.is_empty()
     }
 
-    /// The failed vouchers that left a partition unlisted which no other voucher has covered. Call it after the run.
+    /// The failed reference nodes that left a partition unlisted which no other reference node has covered. Call it after
+    /// the run.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = MemberId> {
-        self.failed.iter().filter(|voucher| !self.is_redundant(voucher)).map(|voucher| voucher.member)
+        self.failed.iter().filter(|reference| !self.is_redundant(reference)).map(|reference| reference.member)
     }
 
     /// Logs the result for a running node.
@@ -137,49 +139,50 @@ impl Prune {
         if !self.drop_unlisted(local, turn.outbox) {
             return false;
         }
-        while let Some(mut voucher) = self.vouchers.pop() {
-            if voucher.lister.partitions().next().is_none() {
-                let format = Format::Origin(voucher.assumed.synced_until.as_nanos());
-                voucher.lister = Lister::new(format, voucher.unreceipted.drain(..));
+        while let Some(mut reference) = self.references.pop() {
+            if reference.lister.partitions().next().is_none() {
+                let format = Format::Origin(reference.assumed.synced_until.as_nanos());
+                reference.lister = Lister::new(format, reference.unreceipted.drain(..));
             }
-            if voucher.lister.partitions().next().is_none() && voucher.uncovered.is_empty() {
+            if reference.lister.partitions().next().is_none() && reference.uncovered.is_empty() {
                 continue;
             }
-            let Some((index, member)) = able_to_list(turn, voucher.member).filter(|(_, member)| {
+            let Some((index, member)) = able_to_list(turn, reference.member).filter(|(_, member)| {
                 let is_blocked = member.peer.impairment.load() == Some(Impairment::ReplicationStalled);
-                member.peer.generation() == voucher.generation && !(is_blocked && self.is_redundant(&voucher))
+                member.peer.generation() == reference.generation
+                    && !(is_blocked && self.is_redundant(&reference))
             }) else {
-                voucher.unreceipted.extend(self.listings.drain(..).map(|listing| listing.partition));
+                reference.unreceipted.extend(self.listings.drain(..).map(|listing| listing.partition));
                 self.scan_cursor = Cursor::default();
-                self.failed.push(voucher);
+                self.failed.push(reference);
                 (self.in_flight, self.is_retrying) = (None, false);
                 continue;
             };
             if self.in_flight.is_none()
-                && (voucher.uncovered.is_empty() || local.replica.journal.admits_discards())
+                && (reference.uncovered.is_empty() || local.replica.journal.admits_discards())
                 && (!self.is_retrying || local.link.may_ask(turn, index, Topic::Transfer))
             {
-                let request = if voucher.uncovered.is_empty() {
-                    voucher.lister.request(local.replica.journal.limits().ranges_per_request)
+                let request = if reference.uncovered.is_empty() {
+                    reference.lister.request(local.replica.journal.limits().ranges_per_request)
                 } else {
-                    voucher.uncovered.request()
+                    reference.uncovered.request()
                 };
                 let ticket = TICKET_MARK | (xxh3_64(&request) ^ member.id.0 ^ turn.now.as_nanos());
                 turn.outbox.ask_bulk(member.address, member.id, ticket, &request);
                 self.in_flight = Some(ticket);
             }
-            self.vouchers.push(voucher);
+            self.references.push(reference);
             return false;
         }
         self.lasts_until <= turn.now
     }
 
-    /// Whether no lookup waits for this voucher, and the others have listed or will list each of its partitions.
-    fn is_redundant(&self, voucher: &Voucher) -> bool {
+    /// Whether no lookup waits for this reference node, and the others have listed or will list each of its partitions.
+    fn is_redundant(&self, reference: &Reference) -> bool {
         let mut covered = self.pruned.clone();
-        covered.extend(self.vouchers.iter().flat_map(|other| other.lister.partitions()));
-        let mut unlisted = voucher.lister.partitions().chain(voucher.unreceipted.iter().copied());
-        voucher.uncovered.is_empty() && unlisted.all(|it| covered.contains(it))
+        covered.extend(self.references.iter().flat_map(|other| other.lister.partitions()));
+        let mut unlisted = reference.lister.partitions().chain(reference.unreceipted.iter().copied());
+        reference.uncovered.is_empty() && unlisted.all(|it| covered.contains(it))
     }
 
     /// Handles the response to a bulk request, or its failure, if the ticket is this comparison's.
@@ -191,7 +194,8 @@ impl Prune {
         response: Option<&[u8]>,
     ) {
         let is_own = self.in_flight.take_if(|own| *own == ticket).is_some();
-        let Some(Voucher { lister, assumed, uncovered, .. }) = self.vouchers.last_mut().filter(|_| is_own)
+        let Some(Reference { lister, assumed, uncovered, .. }) =
+            self.references.last_mut().filter(|_| is_own)
         else {
             return;
         };
@@ -203,7 +207,7 @@ impl Prune {
             self.advance(local, turn);
             return;
         }
-        // A voucher that prunes without receipts would drop a value of the shared past if its key were gone here.
+        // A reference node that prunes without receipts would drop a value of the shared past if its key were gone here.
         let may_be_pruned =
             |listed: &Listed| !listed.removed && listed.version.time <= assumed.synced_until.as_nanos();
         let listings = response.and_then(|bytes| {
@@ -218,8 +222,8 @@ impl Prune {
     /// next request is due.
     fn drop_unlisted(&mut self, local: &Local, outbox: &mut Outbox) -> bool {
         let (replica, mut budget) = (&local.replica, local.replica.journal.limits().discards_per_tick);
-        while let Some((listing, voucher)) = self.listings.last().zip(self.vouchers.last_mut())
-            && !voucher.uncovered.fills_request()
+        while let Some((listing, reference)) = self.listings.last().zip(self.references.last_mut())
+            && !reference.uncovered.fills_request()
         {
             if budget == 0 || !replica.journal.admits_discards() {
                 return false;
@@ -232,7 +236,7 @@ impl Prune {
                 0 < budget
             });
             // Read after the scan, so that it accounts for a late value that the scan has found.
-            let had = times_held(local, listing, &voucher.assumed);
+            let had = times_held(local, listing, &reference.assumed);
             for (key, version) in unlisted {
                 if had.is_some_and(|(times, except)| {
                     times.contains(version.time) && !except.contains(version.time)
@@ -242,16 +246,16 @@ impl Prune {
                     self.dropped += 1;
                     outbox.count(Metric::ValuesPruned);
                     outbox.count_many(Metric::ValuesPrunedByContact, listing.report.is_none().into());
-                } else if voucher.retains_tombstones && listing.report.is_some() {
-                    voucher.uncovered.push(partition, key, version);
+                } else if reference.retains_tombstones && listing.report.is_some() {
+                    reference.uncovered.push(partition, key, version);
                 }
             }
             self.scan_cursor = next.unwrap_or_default();
             if next.is_none() {
                 if had.is_some() {
                     self.pruned.extend([partition]);
-                } else if voucher.assumed.applies(local, listing) {
-                    voucher.unreceipted.push(partition);
+                } else if reference.assumed.applies(local, listing) {
+                    reference.unreceipted.push(partition);
                 }
                 self.listings.pop();
             }
@@ -270,8 +274,8 @@ impl Assumed {
     }
 }
 
-/// Which local values the voucher's copy once had: the period of their version times, and a period to exclude from it.
-/// `None` if the voucher's receipt report has no applicable receipt.
+/// Which local values the reference node's copy once had: the period of their version times, and a period to exclude from it.
+/// `None` if the reference node's receipt report has no applicable receipt.
 fn times_held(local: &Local, listing: &Listing, assumed: &Assumed) -> Option<(Period, Period)> {
     let (replica, none) = (&local.replica, Period::default());
     let before = |time: u64| Period { from: 0, until: time.saturating_sub(1) };
@@ -284,8 +288,8 @@ fn times_held(local: &Local, listing: &Listing, assumed: &Assumed) -> Option<(Pe
     })
 }
 
-/// Whether the voucher's record makes the local one obsolete. That record may expire or be collected before it is copied, so the
-/// local one goes now, unless reads would then miss a key that exists.
+/// Whether the reference node's record makes the local one obsolete. That record may expire or be collected before it is
+/// copied, so the local one goes now, unless reads would then miss a key that exists.
 fn replaces_local(local: &Local, listed: &Listed) -> bool {
     let is_older = |meta: Meta| meta.version < listed.version;
     (listed.removed || (listed.contents == 0 && !local.states.is_current(listed.partition)))

@@ -1,6 +1,6 @@
 //! Heals a node of the default mode that has started from a salvaged log.
 //!
-//! Any of its records may be stale or deleted, and any key may be missing. The node therefore vouches for nothing, and its
+//! Any of its records may be stale or deleted, and any key may be missing. The node is therefore no member's reference, and its
 //! [directory check](super::directory) waits until other members have a good copy of each of its partitions. It then prunes
 //! against them and syncs. Members that are all damaged count as one good copy if they have lost different periods.
 //!
@@ -111,7 +111,7 @@ impl DirectoryCheck {
         }
     }
 
-    /// Whether the check may choose its vouchers. If not, this asks the members for their copies.
+    /// Whether the check may choose its reference nodes. If not, this asks the members for their copies.
     pub(super) fn has_good_copies(&mut self, local: &Local, turn: &mut Turn<'_>) -> bool {
         let Some(salvage) = &mut self.salvage else { return true };
         self.histories.extend(salvage.answers.iter().map(|(id, copies)| (*id, copies.history.clone())));

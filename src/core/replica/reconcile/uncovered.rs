@@ -1,6 +1,6 @@
-//! Asks a voucher about the local values that its listing lacks and that no receipt covers.
+//! Asks a reference node about the local values that its listing lacks and that no receipt covers.
 //!
-//! Invariant: such a value is dropped only if the voucher has a newer record of its key, or has
+//! Invariant: such a value is dropped only if the reference node has a newer record of its key, or has
 //! [retained](crate::storage::retained) a newer tombstone that was collected after the value arrived here.
 
 use super::Local;
@@ -16,7 +16,7 @@ const LOOK_UP: u8 = 43;
 /// The most keys in one request.
 const KEYS_MAX: usize = 1_024;
 
-/// What a voucher knows of one key.
+/// What a reference node knows of one key.
 #[derive(Debug, Serialize, Deserialize)]
 struct Answer {
     /// The version time of its tombstone or expiring item, which may be gone before the asker copies it; otherwise 0.
@@ -68,7 +68,7 @@ impl Uncovered {
     }
 }
 
-/// Answers a lookup request on the voucher; `None` for any other request.
+/// Answers a lookup request on the reference node; `None` for any other request.
 pub fn look_up(replica: &Replica, partition_of: impl Fn(&[u8]) -> u16, request: &[u8]) -> Option<Vec<u8>> {
     let keys: Vec<&[u8]> = postcard::from_bytes(request.strip_prefix(&[LOOK_UP])?).ok()?;
     let answer = |key: &[u8]| {

@@ -1,4 +1,4 @@
-//! The one answer to "is this copy complete?". Misses, conditions, scans, backups, vouching and capacity checks derive from it.
+//! The one answer to "is this copy complete?". Misses, conditions, scans, backups, pruning and capacity checks derive from it.
 //!
 //! Invariant: a gap is recorded before it can be seen, so a reader looks its key up first and takes the status afterwards.
 

@@ -198,7 +198,7 @@ impl<W> Link<W> {
 
     /// Whether this member confirms to a read that the epoch has not ended. A read needs that from every member.
     #[must_use]
-    pub fn vouches_for(&self, epoch: Epoch) -> bool {
+    pub fn validates(&self, epoch: Epoch) -> bool {
         epoch == self.epoch && self.place.is_some() && self.phase != Phase::Sealed
     }
 

@@ -260,7 +260,7 @@ fn encodings_are_stable() {
     };
     let accept = Ask::Accept(Ballot { round: 1, proposer: 2 }, Change::Update(update));
     let bodies = [
-        request(Command::Get { epoch: 9, vouched: 2 }),
+        request(Command::Get { epoch: 9, validated: 2 }),
         request(Command::Mutate(8, Some(value))),
         Body::Write { partition: 1, epoch: 9, sequence: 2, write: &write },
         Body::Fetched(key, version, value),

@@ -116,7 +116,7 @@ pub(super) fn limits_of(seed: u64, config: &mut Config) -> Limits {
         hints_in_flight: tiny(6, usual.hints_in_flight),
         long_listing: 0,
         claims_waiting: tiny(4, usual.claims_waiting),
-        // A prune examines every record once for each voucher, which must fit the deadlines of the checks.
+        // A prune examines every record once for each reference node, which must fit the deadlines of the checks.
         discards_per_tick: tiny(16, usual.discards_per_tick),
         drops_per_tick: tiny(4, usual.drops_per_tick),
         ..usual

@@ -139,7 +139,7 @@ fn nested_bundles_and_checks_of_another_register_are_refused() {
         let (mut bundle, mut nested) = (Vec::new(), Vec::new());
         Bundled::push(&mut bundle, &Body::Check(Check { register, ..check }));
         let answer = cluster.handle_message(&Message::Strict(&bundle));
-        assert!(matches!(bodies(&answer)[..], [Body::Vouch { vouched, .. }] if vouched == expected));
+        assert!(matches!(bodies(&answer)[..], [Body::Validated { validated, .. }] if validated == expected));
         Bundled::push(&mut nested, &Body::Bundle(Bundled(&bundle)));
         assert_eq!(cluster.handle_message(&Message::Strict(&nested)), []);
     }
