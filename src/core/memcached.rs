@@ -26,7 +26,7 @@ mod transaction;
 mod users;
 mod window;
 
-pub use allowance::Room;
+pub use allowance::BufferAllowance;
 pub use connection::{Connection, Context};
 pub use dry_run::{dry_run, dry_run_with_login};
 pub use output::Buffers;

@@ -10,7 +10,7 @@ use violet_base::ids::OwnAddress;
 use violet_base::metrics::Metric;
 use violet_base::time::Instant;
 use violet_client::Key;
-use violet_core::memcached::{Connection, Context, Options, Room};
+use violet_core::memcached::{BufferAllowance, Connection, Context, Options};
 use violet_core::outbox::{Bundling, ColdRead, Datagram};
 use violet_sim::Bugs;
 use violet_sim::checks::convergence;
@@ -140,7 +140,7 @@ impl Driver {
                     has_connection_input = true;
                 }
                 Input::ReplyToConnection(bytes) => {
-                    self.connection.on_reply(now, bytes, Room::Ample);
+                    self.connection.on_reply(now, bytes, BufferAllowance::Ample);
                     has_connection_input = true;
                 }
                 Input::DiskRead { node, read, bytes } => {
@@ -150,7 +150,8 @@ impl Driver {
         }
         if has_connection_input {
             let Process { node, outbox, .. } = process_of(&mut self.hosts[FRONT_END]);
-            let context = Context { node, options: &self.options, connections: 1, room: Room::Ample };
+            let context =
+                Context { node, options: &self.options, connections: 1, allowance: BufferAllowance::Ample };
             outbox.set_bundling(Bundling::Bursts);
             self.connection.advance(&context, now, outbox, &mut self.scratch);
             node.seal(outbox);

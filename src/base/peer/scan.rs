@@ -30,7 +30,7 @@ pub struct ListRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     /// The state of the copies.
-    Survey(Survey),
+    Survey(PartitionCoverage),
     /// The key names in the copies, up to a limit or the first copy whose stamp has changed.
     Listed(Vec<Part>),
     /// The disk did not return a name.
@@ -39,7 +39,7 @@ pub enum Response {
 
 /// What one member holds of a range of partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Survey {
+pub struct PartitionCoverage {
     /// The member's copies, by ascending partition.
     pub copies: Vec<CopyReport>,
     /// The members for which it has hints.

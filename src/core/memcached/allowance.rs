@@ -6,7 +6,7 @@ use super::output::OUTPUT_BYTES_MAX;
 use super::window::PARALLEL_BYTES_MAX;
 use crate::sorted::CompactSort;
 
-/// A buffer above this size counts as large, and needs [`Room::Ample`].
+/// A buffer above this size counts as large, and needs [`BufferAllowance::Ample`].
 const MEDIUM_BYTES_MAX: usize = 128 * 1024;
 /// A large buffer is taken only while this much is free: a value of 1 MiB, and two medium buffers.
 const AMPLE_BYTES: usize = (1 << 20) + 2 * MEDIUM_BYTES_MAX;
@@ -15,7 +15,7 @@ const SURPLUS_BYTES: usize = AMPLE_BYTES + PARALLEL_BYTES_MAX;
 
 /// The buffers that a connection may take now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum BufferAllowance {
     /// Buffers of any size, also for several large replies at once.
     Surplus,
     /// Buffers of any size.
@@ -26,8 +26,8 @@ pub enum Room {
     Tight,
 }
 
-impl Room {
-    /// The room that is left while connections hold `held_bytes` of the shared `bytes_max`.
+impl BufferAllowance {
+    /// The allowance while connections hold `held_bytes` of the shared `bytes_max`.
     #[must_use]
     pub fn of(held_bytes: usize, bytes_max: usize) -> Self {
         match bytes_max.checked_sub(held_bytes) {
@@ -38,7 +38,7 @@ impl Room {
         }
     }
 
-    /// Whether there is at least [`Room::Ample`].
+    /// Whether there is at least [`BufferAllowance::Ample`].
     #[inline]
     #[must_use]
     pub fn is_ample(self) -> bool {
@@ -76,10 +76,12 @@ pub fn to_close<T>(mut holders: Vec<(Holder, T)>, mut held_bytes: usize, bytes_m
     let mut waiters_bytes: usize = waiters.map(|(holder, _)| holder.bytes).sum();
     let (mut selected, mut spared_large) = (Vec::new(), false);
     for (holder, connection) in holders {
-        let is_large = !Room::Medium.allows(holder.bytes);
+        let is_large = !BufferAllowance::Medium.allows(holder.bytes);
         let blocking_bytes = if holder.awaits_buffer { waiters_bytes } else { held_bytes };
         // The connections with small buffers may only be waiting for a large one that is in use.
-        if Room::of(blocking_bytes.min(held_bytes), bytes_max).is_ample() || (spared_large && !is_large) {
+        if BufferAllowance::of(blocking_bytes.min(held_bytes), bytes_max).is_ample()
+            || (spared_large && !is_large)
+        {
             break;
         }
         if holder.is_stalled {
@@ -131,13 +133,14 @@ mod tests {
 
     #[test]
     fn parallel_reads_leave_room_for_a_large_buffer() {
-        let rooms = [0, 1, PARALLEL_BYTES_MAX].map(|held| Room::of(held, SURPLUS_BYTES));
-        assert_eq!(rooms, [Room::Surplus, Room::Ample, Room::Ample]);
+        let allowances = [0, 1, PARALLEL_BYTES_MAX].map(|held| BufferAllowance::of(held, SURPLUS_BYTES));
+        assert_eq!(allowances, [BufferAllowance::Surplus, BufferAllowance::Ample, BufferAllowance::Ample]);
     }
 
     #[test]
     fn large_buffers_leave_room_for_medium_ones() {
-        let allowed = |held| [100, 100_000, 200_000].map(|bytes| Room::of(held, 3 << 20).allows(bytes));
+        let allowed =
+            |held| [100, 100_000, 200_000].map(|bytes| BufferAllowance::of(held, 3 << 20).allows(bytes));
         assert_eq!(allowed(1 << 20), [true, true, true]);
         assert_eq!(allowed(2 << 20), [true, true, false]);
         assert_eq!(allowed(4 << 20), [true, false, false]);

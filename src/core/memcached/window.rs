@@ -6,7 +6,7 @@
 //!
 //! Invariant: unless the shared buffers have ample room, only the first [`WINDOW_MIN`] commands hold long replies.
 
-use super::Room;
+use super::BufferAllowance;
 
 /// The window of a new connection.
 const WINDOW_MIN: usize = 32;
@@ -24,8 +24,8 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn size(&self, room: Room) -> usize {
-        WINDOW_MIN + if room.is_ample() { self.growth } else { 0 }
+    pub(super) fn size(&self, allowance: BufferAllowance) -> usize {
+        WINDOW_MIN + if allowance.is_ample() { self.growth } else { 0 }
     }
 
     /// Records an answered request.
@@ -35,8 +35,8 @@ impl Window {
     }
 
     /// The bytes up to which a connection may run large reads in parallel.
-    pub(super) fn parallel_bytes(&self, room: Room) -> usize {
-        if room == Room::Surplus { self.parallel_bytes } else { 0 }
+    pub(super) fn parallel_bytes(&self, allowance: BufferAllowance) -> usize {
+        if allowance == BufferAllowance::Surplus { self.parallel_bytes } else { 0 }
     }
 
     /// Records a large reply.
@@ -54,8 +54,8 @@ impl Window {
     }
 
     /// Whether the command at this index may keep a reply that is not large. Otherwise the read is repeated later.
-    pub(super) fn may_hold(index: usize, bytes: usize, room: Room) -> bool {
-        index < WINDOW_MIN || bytes <= SHORT_BYTES_MAX || room.is_ample()
+    pub(super) fn may_hold(index: usize, bytes: usize, allowance: BufferAllowance) -> bool {
+        index < WINDOW_MIN || bytes <= SHORT_BYTES_MAX || allowance.is_ample()
     }
 }
 
@@ -67,10 +67,13 @@ mod tests {
     fn the_window_grows_to_its_limit_only_with_short_values_and_ample_room() {
         let mut window = Window::default();
         (0..1_000).for_each(|_| window.on_exchange(SHORT_BYTES_MAX));
-        assert_eq!([Room::Ample, Room::Medium].map(|room| window.size(room)), [WINDOW_MAX, WINDOW_MIN]);
+        assert_eq!(
+            [BufferAllowance::Ample, BufferAllowance::Medium].map(|allowance| window.size(allowance)),
+            [WINDOW_MAX, WINDOW_MIN]
+        );
         window.on_exchange(SHORT_BYTES_MAX + 1);
-        assert_eq!(window.size(Room::Ample), WINDOW_MIN);
-        let holds = |index| Window::may_hold(index, SHORT_BYTES_MAX + 1, Room::Medium);
+        assert_eq!(window.size(BufferAllowance::Ample), WINDOW_MIN);
+        let holds = |index| Window::may_hold(index, SHORT_BYTES_MAX + 1, BufferAllowance::Medium);
         assert_eq!([WINDOW_MIN - 1, WINDOW_MIN].map(holds), [true, false]);
     }
 
@@ -78,10 +81,13 @@ mod tests {
     fn the_window_in_bytes_needs_prompt_replies_and_surplus_room() {
         let mut window = Window::default();
         (0..100).for_each(|_| window.on_large_reply(20_000, false));
-        assert_eq!([Room::Surplus, Room::Ample].map(|it| window.parallel_bytes(it)), [PARALLEL_BYTES_MAX, 0]);
+        assert_eq!(
+            [BufferAllowance::Surplus, BufferAllowance::Ample].map(|it| window.parallel_bytes(it)),
+            [PARALLEL_BYTES_MAX, 0]
+        );
         window.on_large_reply(20_000, true);
-        assert_eq!(window.parallel_bytes(Room::Surplus), PARALLEL_BYTES_MAX / 2);
+        assert_eq!(window.parallel_bytes(BufferAllowance::Surplus), PARALLEL_BYTES_MAX / 2);
         window.on_timeout();
-        assert_eq!(window.parallel_bytes(Room::Surplus), 0);
+        assert_eq!(window.parallel_bytes(BufferAllowance::Surplus), 0);
     }
 }

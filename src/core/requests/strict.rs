@@ -268,7 +268,7 @@ impl Strict {
             }
             Some(Body::Append(append, [chunk, _])) => self.backup.on_append(turn, sender, &append, chunk),
             Some(Body::Ack(ack)) => self.master.on_ack(turn, sender, &ack),
-            Some(Body::Room(room)) => self.master.on_room(turn.now, sender, room),
+            Some(Body::BackupSpace(space)) => self.master.on_backup_space(turn.now, sender, space),
             Some(Body::Confirm(confirmed, held)) => self.replication.on_confirm(turn, &confirmed, held),
             Some(Body::Control(Control::Offer(incarnation, offers))) => {
                 self.head.on_offer(turn, (sender, incarnation), offers)

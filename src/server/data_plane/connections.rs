@@ -15,7 +15,7 @@ use super::{drain, job_size};
 use crate::Clock;
 use crate::config::Config;
 use crate::memcached::allowance::{self, Holder};
-use crate::memcached::{Buffers, Connection, Context, Options, Room};
+use crate::memcached::{BufferAllowance, Buffers, Connection, Context, Options};
 use crate::metrics::Metric;
 use crate::net::acceptor::unproven::Pending;
 use crate::node::Node;
@@ -143,11 +143,11 @@ impl Entry {
         &self,
         client: &mut ClientSocket,
         connection: &mut Connection,
-        room: Room,
+        allowance: BufferAllowance,
         now: Instant,
         input: &mut Vec<u8>,
     ) -> usize {
-        let wanted = connection.wanted_bytes(room).min(READ_BYTES_MAX);
+        let wanted = connection.wanted_bytes(allowance).min(READ_BYTES_MAX);
         if wanted == 0 || !self.is_readable.swap(false, SeqCst) {
             return 0;
         }
@@ -167,8 +167,8 @@ impl Entry {
     }
 
     /// Whether it has work that needs no further event.
-    fn can_proceed(&self, connection: &Connection, room: Room) -> bool {
-        connection.may_advance() || (self.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(room))
+    fn can_proceed(&self, connection: &Connection, allowance: BufferAllowance) -> bool {
+        connection.may_advance() || (self.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(allowance))
     }
 }
 
@@ -206,8 +206,8 @@ impl Connections {
         std::mem::take(&mut self.new_streams.lock())
     }
 
-    fn room(&self) -> Room {
-        Room::of(self.held_bytes.load(Relaxed), self.held_bytes_max)
+    fn allowance(&self) -> BufferAllowance {
+        BufferAllowance::of(self.held_bytes.load(Relaxed), self.held_bytes_max)
     }
 
     /// Gives a connection one turn: reads, runs the commands and writes their replies. The caller flushes the outbox.
@@ -218,18 +218,18 @@ impl Connections {
         let (now, connections) = (self.clock.now(), self.count.load(Relaxed));
         let (mut received, mut sent) = (0, self.write(entry, client, connection, now));
         for _ in 0..ROUNDS_PER_TURN_MAX {
-            let (room, sends) = (self.room(), outbox.sends().len());
-            received += entry.read(client, connection, room, now, &mut scratch.input);
-            if room.is_ample() {
+            let (allowance, sends) = (self.allowance(), outbox.sends().len());
+            received += entry.read(client, connection, allowance, now, &mut scratch.input);
+            if allowance.is_ample() {
                 connection.borrow_buffer(&mut scratch.lent);
             }
-            let context = Context { node: &self.node, options: &self.options, connections, room };
+            let context = Context { node: &self.node, options: &self.options, connections, allowance };
             connection.advance(&context, now, outbox, &mut scratch.lent.value);
             sent += self.write(entry, client, connection, now);
             connection.return_buffer(&mut scratch.lent);
             self.account(entry, held_bytes(client, connection));
             // Only the caller can flush the outbox, so the turn ends once that has grown.
-            if sends < outbox.sends().len() || !entry.can_proceed(connection, self.room()) {
+            if sends < outbox.sends().len() || !entry.can_proceed(connection, self.allowance()) {
                 break;
             }
         }
@@ -258,7 +258,7 @@ impl Connections {
         let mut socket = entry.socket.lock();
         let (client, connection) = socket.as_mut()?;
         for datagram in datagrams {
-            connection.on_reply(now, datagram, self.room()).count(outbox);
+            connection.on_reply(now, datagram, self.allowance()).count(outbox);
         }
         self.account(&entry, held_bytes(client, connection));
         drop(socket);
@@ -289,20 +289,20 @@ impl Connections {
             return self.close_locked(entry, socket);
         }
         let mut deadline = connection.deadline().min(client.deadline());
-        let room = self.room();
-        if entry.can_proceed(connection, room) {
+        let allowance = self.allowance();
+        if entry.can_proceed(connection, allowance) {
             if !entry.is_queued.swap(true, SeqCst) {
                 self.ready.lock().push(Arc::clone(entry));
                 self.wake_at(Instant::ZERO);
             }
-        } else if entry.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(Room::Ample) {
+        } else if entry.is_readable.load(SeqCst) && 0 < connection.wanted_bytes(BufferAllowance::Ample) {
             deadline = deadline.min(now + STALL_CHECK_EVERY);
         }
         if !connection.output().is_empty() && entry.held_until.load(Relaxed) == 0 {
             deadline = deadline.min(now + WRITE_RETRY_EVERY);
         }
         entry.deadline.store(deadline.as_nanos(), SeqCst);
-        self.wake_at(if !room.is_ample() { deadline.min(now + STALL_CHECK_EVERY) } else { deadline });
+        self.wake_at(if !allowance.is_ample() { deadline.min(now + STALL_CHECK_EVERY) } else { deadline });
     }
 
     fn account(&self, entry: &Entry, held_bytes: usize) {
@@ -360,7 +360,7 @@ impl Connections {
             return 0;
         }
         *scan_at = now + Duration::from_millis(1);
-        let (is_short, mut holders) = (!self.room().is_ample(), Vec::new());
+        let (is_short, mut holders) = (!self.allowance().is_ample(), Vec::new());
         let mut earliest = if is_short { now + STALL_CHECK_EVERY } else { Instant::FAR };
         for entry in self.table.read().iter().flatten() {
             let deadline = Instant::from_nanos(entry.deadline.load(SeqCst));
@@ -377,7 +377,7 @@ impl Connections {
 
     /// Whether a connection has made no progress, and not because it waits for its turn.
     fn is_stalled(&self, now: Instant, entry: &Entry, connection: &Connection) -> bool {
-        connection.is_stalled(now) && !entry.can_proceed(connection, self.room())
+        connection.is_stalled(now) && !entry.can_proceed(connection, self.allowance())
     }
 
     /// Closes the stalled connections that [`allowance::to_close`] selects, and returns their number.

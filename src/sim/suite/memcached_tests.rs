@@ -10,7 +10,7 @@ use crate::Bugs;
 use crate::config::{Config, RecordFormat};
 use crate::host::Plan;
 use crate::log::Geometry;
-use crate::memcached::{Buffers, Connection, Context, Options, Room};
+use crate::memcached::{BufferAllowance, Buffers, Connection, Context, Options};
 use crate::metrics::Metric;
 use crate::network::quiet;
 use crate::outbox::Outbox;
@@ -68,7 +68,8 @@ fn unanswered(world: &World, input: &[u8]) -> (Connection, u64) {
     let process = world.hosts[0].process.as_ref().unwrap();
     let before = process.metrics.total(Metric::InternalRequests);
     let options = Options::new(world.hosts[0].config(), Instant::ZERO, 0);
-    let context = Context { node: &process.node, options: &options, connections: 1, room: Room::Ample };
+    let context =
+        Context { node: &process.node, options: &options, connections: 1, allowance: BufferAllowance::Ample };
     let mut connection = Connection::new(before, world.now);
     connection.receive(world.now, input);
     connection.advance(&context, world.now, &mut Outbox::new(process.metrics.sheet()), &mut Vec::new());
@@ -286,7 +287,8 @@ fn a_large_hit_is_sent_from_its_read_buffer_in_every_protocol() {
     let binary_get = [&[0x80, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0; 12], b"k"].concat();
     let process = world.hosts[0].process.as_ref().unwrap();
     let options = Options::new(world.hosts[0].config(), Instant::ZERO, 0);
-    let context = Context { node: &process.node, options: &options, connections: 1, room: Room::Ample };
+    let context =
+        Context { node: &process.node, options: &options, connections: 1, allowance: BufferAllowance::Ample };
     for input in [text("get k"), text("mg k s; mg k v s"), binary_get] {
         let copied = unanswered(&world, &input).0.output().to_vec();
         for sent in [0, 5, 50_000, copied.len() - 1, copied.len()] {
@@ -327,7 +329,7 @@ fn small_reads_and_writes_add_up_to_progress() {
 #[test]
 fn a_large_value_takes_no_buffer_while_an_earlier_read_may_need_one() {
     let world = cluster(STRICT);
-    let wanted = |lines| unanswered(&world, &text(lines)).0.wanted_bytes(Room::Ample);
+    let wanted = |lines| unanswered(&world, &text(lines)).0.wanted_bytes(BufferAllowance::Ample);
     assert_eq!(["get a; set b 0 0 500000", "delete a; set b 0 0 500000"].map(wanted), [0, 500_002]);
 }
 

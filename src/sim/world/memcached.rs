@@ -8,7 +8,7 @@ use super::events::Event;
 use crate::cluster::link::streamed_message;
 use crate::load::item_load::{ItemLoad, STEP_EVERY};
 use crate::load::verbs::{self, VerbLoad};
-use crate::memcached::{Connection, Context, Options, Room};
+use crate::memcached::{BufferAllowance, Connection, Context, Options};
 use crate::outbox::{Bundling, Destination, Send};
 use crate::time::{Duration, Instant};
 use crate::world::host::{Handler, Host, Plane, State};
@@ -31,7 +31,7 @@ pub struct Session {
     /// The client reads nothing before this time.
     pub reads_from: Instant,
     /// What other connections leave of the shared buffers.
-    pub room: Room,
+    pub allowance: BufferAllowance,
     /// The most memory that the connection has held.
     pub peak_bytes: usize,
 }
@@ -67,7 +67,7 @@ impl World {
             received: Vec::new(),
             is_closed: false,
             reads_from: Instant::ZERO,
-            room: Room::Surplus,
+            allowance: BufferAllowance::Surplus,
             peak_bytes: 0,
         });
         self.push(self.now, Event::Session { index, reply: None });
@@ -109,11 +109,11 @@ impl World {
         let Some(mut connection) = session.connection.take() else {
             return self.push(self.now + PAUSE_POLL, Event::Session { index, reply });
         };
-        let room = session.room;
-        reply.iter().for_each(|reply| connection.on_reply(now, reply, room).count(&process.outbox));
+        let allowance = session.allowance;
+        reply.iter().for_each(|reply| connection.on_reply(now, reply, allowance).count(&process.outbox));
         process.outbox.set_bundling(Bundling::Bursts);
         let served = process.run(Handler::Request, move |node, outbox| {
-            let context = Context { node, options: &options, connections: 1, room };
+            let context = Context { node, options: &options, connections: 1, allowance };
             connection.advance(&context, now, outbox, &mut Vec::new());
             Some((index, connection))
         });

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a copy shares a site with the master or another copy only if no other site has a healthy member with room.
 
-use super::space::Room;
+use super::space::BackupSpace;
 use super::{Backup, Id};
 use crate::sorted::VecMap;
 use crate::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub struct Candidate {
     /// It is about to leave the cluster.
     pub is_leaving: bool,
     /// Its used and free disk space.
-    pub room: Room,
+    pub space: BackupSpace,
 }
 
 /// Chooses the backups for one master's segments.
@@ -59,7 +59,7 @@ impl Scatter {
     ) -> Option<Vec<Backup>> {
         let (mut chosen, mut others): (Vec<&Candidate>, Vec<_>) =
             members.iter().partition(|it| hold.contains(&it.backup.id));
-        others.retain(|it| it.room.takes_head());
+        others.retain(|it| it.space.takes_head());
         let held = chosen.len();
         for _ in 0..count {
             self.random = self.random.wrapping_add(1);
@@ -67,7 +67,7 @@ impl Scatter {
                 let neighbours = chosen.iter().filter(|other| other.site == it.site).count()
                     + usize::from(it.site == self.site);
                 let is_avoided = self.avoided.get(&it.backup.id).is_some_and(|until| now < *until);
-                (is_avoided, it.is_leaving, it.room.is_full(), neighbours, it.room.is_crowded())
+                (is_avoided, it.is_leaving, it.space.is_full(), neighbours, it.space.is_crowded())
             };
             others.sort_by_cached_key(|it| {
                 (rank(it), xxh3_64_with_seed(&it.backup.id.to_le_bytes(), self.random))
@@ -90,7 +90,7 @@ mod tests {
                 backup: Backup { id, ..Backup::default() },
                 site: id % sites,
                 is_leaving: false,
-                room: Room::UNLIMITED,
+                space: BackupSpace::UNLIMITED,
             })
             .collect()
     }

@@ -1,5 +1,5 @@
-//! Disk admission control of a master. Backups report their [`Room`], and each master may use an equal share of each. That gives
-//! the [`Quota`] of its log, which limits the live data and the garbage.
+//! Disk admission control of a master. Backups report their [`BackupSpace`], and each master may use an equal share of
+//! each. That gives the [`Quota`] of its log, which limits the live data and the garbage.
 //!
 //! Invariant: a log stays near half of its quota at most, because a recovery writes it again before it is deleted.
 
@@ -22,14 +22,14 @@ const STEP_SHARE: u64 = 16;
 
 /// The used and free disk space of one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Room {
+pub struct BackupSpace {
     /// The bytes of its copies.
     pub stored_bytes: u64,
     /// The bytes available for further copies.
     pub spare_bytes: u64,
 }
 
-impl Room {
+impl BackupSpace {
     /// Stands for a backup that reports nothing.
     pub const UNLIMITED: Self = Self { stored_bytes: 0, spare_bytes: 1 << 48 };
 
@@ -89,17 +89,18 @@ pub struct Contents {
 }
 
 impl Quota {
-    /// The quota of a log that keeps `backups` copies of each segment on the disks in `rooms`.
+    /// The quota of a log that keeps `backups` copies of each segment on the disks in `spaces`.
     #[must_use]
-    pub fn of(rooms: &[Room], backups: usize) -> Self {
-        let longest = |bytes: fn(&Room) -> u64| {
-            let shares =
-                rooms.iter().map(|room| bytes(room).min(Room::UNLIMITED.spare_bytes) / rooms.len() as u64);
+    pub fn of(spaces: &[BackupSpace], backups: usize) -> Self {
+        let longest = |bytes: fn(&BackupSpace) -> u64| {
+            let shares = spaces
+                .iter()
+                .map(|space| bytes(space).min(BackupSpace::UNLIMITED.spare_bytes) / spaces.len() as u64);
             longest_log(shares.collect(), backups)
         };
         Self {
-            total_bytes: longest(|room| room.stored_bytes.saturating_add(room.usable_bytes())),
-            spare_bytes: longest(|room| room.usable_bytes()),
+            total_bytes: longest(|space| space.stored_bytes.saturating_add(space.usable_bytes())),
+            spare_bytes: longest(|space| space.usable_bytes()),
         }
     }
 

@@ -12,7 +12,7 @@ use violet::peer::greeting::{ClusterConfig, Greeting};
 use violet::peer::message::answered::{push_answered, split_answered};
 use violet::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
 use violet::peer::notice::Notice;
-use violet::peer::scan::{CopyReport, Coverage, ListRequest, Part, Request, Response, Survey};
+use violet::peer::scan::{CopyReport, Coverage, ListRequest, Part, PartitionCoverage, Request, Response};
 use violet::peer::stream::{self, Class};
 use violet::peer::{self, Answered, Envelope, FrameKey, GroupEntry, MemberStatus, Message};
 use violet::requests::strict::chains::Chains;
@@ -329,7 +329,7 @@ fn scan_notices() -> [Notice; 4] {
             1,
             Request::List(ListRequest { prefix: b"na".to_vec(), copies: vec![(1, 2)], position: 3 }),
         ),
-        Notice::Scanned(1, Response::Survey(Survey { copies: vec![copy], hinted: vec![4] })),
+        Notice::Scanned(1, Response::Survey(PartitionCoverage { copies: vec![copy], hinted: vec![4] })),
         Notice::Scanned(1, Response::Listed(vec![part])),
     ]
 }

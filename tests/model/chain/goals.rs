@@ -8,11 +8,11 @@ use super::{ChainModel, Message, Node, State};
 pub type Goal = (&'static str, fn(&ChainModel, &State) -> bool);
 
 pub const NON_TAIL_ANSWERS: Goal = ("a member other than the tail answers a read", |model, state| {
-    answering(model, state).any(|node| !node.link.is_tail() && !node.data.is_empty())
+    answering(model, state).any(|node| !node.chain_state.is_tail() && !node.data.is_empty())
 });
 
 pub const OLD_EPOCH_ANSWERS: Goal = ("a member answers a read after its epoch has ended", |model, state| {
-    answering(model, state).any(|node| node.link.epoch() < state.chain().epoch)
+    answering(model, state).any(|node| node.chain_state.epoch() < state.chain().epoch)
 });
 
 pub const CHECK_OUTLIVES_EPOCH: Goal =
@@ -85,7 +85,8 @@ pub const LOST: Goal = ("a chain is lost", |_, state| state.chain().members.is_e
 /// Whether all writes were shown, and the register's chain has changed and all its members know that.
 fn serves(model: &ChainModel, state: &State) -> bool {
     let chain = state.chain();
-    let is_current = |node: &Node| node.link.epoch() == chain.epoch && node.link.place().is_some();
+    let is_current =
+        |node: &Node| node.chain_state.epoch() == chain.epoch && node.chain_state.place().is_some();
     state.shown.len() == usize::from(model.bounds.writes)
         && 1 < chain.epoch
         && state.register().is_up(chain)

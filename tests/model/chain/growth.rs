@@ -8,7 +8,7 @@ use crate::strict::chain_state::{FreezeId, Phase, Sequence};
 use crate::strict::chains::{Epoch, Id, Proposal};
 use crate::strict::compare::{Content, Label, Position};
 
-/// A newcomer's progress in the epoch of its link.
+/// A newcomer's progress in the epoch of its chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Hash)]
 pub enum Batch {
     /// It has no batch, or is still mirroring.
@@ -24,10 +24,10 @@ pub enum Batch {
 impl ChainModel {
     pub(super) fn growth_actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (id, node) in state.all_nodes() {
-            let link = &node.link;
+            let chain_state = &node.chain_state;
             let is_wanted = self.bounds.targets.iter().any(|target| target.contains(&id));
             match node.batch {
-                Batch::Idle if is_wanted && node.is_listed && link.is_spare(link.epoch()) => {
+                Batch::Idle if is_wanted && node.is_listed && chain_state.is_spare(chain_state.epoch()) => {
                     actions.extend([Action::Mirror(id), Action::Freeze(id)]);
                 }
                 Batch::Matched(..) => actions.extend([Action::CopyCompletions(id), Action::EndBatch(id)]),
@@ -40,25 +40,25 @@ impl ChainModel {
             if is_wanted && !node.data.is_empty() && self.may_drop_copy(node) {
                 actions.push(Action::DropCopy(id));
             }
-            if matches!(link.phase(), Phase::Frozen(_)) {
+            if matches!(chain_state.phase(), Phase::Frozen(_)) {
                 actions.push(Action::Thaw(id));
             }
             let mut reorders = self.bounds.targets.iter().filter(|target| node.may_propose(target, None));
-            if link.is_head() && node.frozen_for == id {
+            if chain_state.is_head() && node.frozen_for == id {
                 actions.extend(reorders.map(|target| Action::SealReorder(id, target)));
-            } else if link.is_head() && reorders.next().is_some() {
+            } else if chain_state.is_head() && reorders.next().is_some() {
                 actions.push(Action::BeginReorder(id));
             }
         }
     }
 
-    /// `Strict::scan` and `drop_copy`. This also stands for a mirror that stops halfway. [`Link::is_spare`] alone is not
+    /// `Strict::scan` and `drop_copy`. This also stands for a mirror that stops halfway. [`ChainState::is_spare`] alone is not
     /// enough: a copy whose digest has matched must stay until its batch ends.
     ///
-    /// [`Link::is_spare`]: crate::strict::chain_state::Link::is_spare
+    /// [`ChainState::is_spare`]: crate::strict::chain_state::ChainState::is_spare
     fn may_drop_copy(&self, node: &Node) -> bool {
         let is_free = match node.batch {
-            Batch::Idle => node.link.is_spare(node.link.epoch()),
+            Batch::Idle => node.chain_state.is_spare(node.chain_state.epoch()),
             Batch::Matched(..) | Batch::Complete(..) => self.has(Mutation::CopyIsDroppedAfterMatch),
             Batch::Offered(_) => self.has(Mutation::CopyIsDroppedAfterOffer),
         };
@@ -68,13 +68,16 @@ impl ChainModel {
     /// `Strict::freeze` at the head, and `take_freezes` at the newcomer.
     pub(super) fn ask_freeze(&self, state: &State, id: Id) -> Option<State> {
         let node = state.node(id);
-        let (head_id, epoch) = (node.head()?, node.link.epoch());
+        let (head_id, epoch) = (node.head()?, node.chain_state.epoch());
         let next = state.freeze(head_id, id, epoch).unwrap_or_else(|| state.clone());
         let head = next.node(head_id);
-        let Phase::Frozen(freeze) = head.link.phase() else { return None };
-        let is_drained = head.link.epoch() == epoch && head.frozen_for == id && head.link.is_drained();
+        let Phase::Frozen(freeze) = head.chain_state.phase() else { return None };
+        let is_drained =
+            head.chain_state.epoch() == epoch && head.frozen_for == id && head.chain_state.is_drained();
         if is_drained && (head.data == node.data || self.has(Mutation::DigestIsNotCompared)) {
-            return Some(next.change(id, |node| node.batch = Batch::Matched(freeze, head.link.applied())));
+            return Some(
+                next.change(id, |node| node.batch = Batch::Matched(freeze, head.chain_state.applied())),
+            );
         }
         Some(next)
     }
@@ -90,7 +93,7 @@ impl ChainModel {
             _ => copied,
         };
         let mut node = Node { completions, batch: Batch::Complete(freeze, applied), ..node.clone() };
-        let position = Position { epoch: node.link.epoch(), sequence: applied };
+        let position = Position { epoch: node.chain_state.epoch(), sequence: applied };
         self.set_label(&mut node, Label { content: Content::Copied, ..Label::exact(position) });
         (!node.is_down).then(|| state.with(id, node))
     }
@@ -108,20 +111,20 @@ impl ChainModel {
         if target.is_some_and(|target| !head.may_propose(target, Some(newcomer.0))) {
             return None;
         }
-        if let Phase::Frozen(current) = head.link.phase()
+        if let Phase::Frozen(current) = head.chain_state.phase()
             && self.has(Mutation::EndedFreezeIsSealed)
         {
             freeze = current;
         }
-        if head.link.epoch() == epoch && head.link.phase() == Phase::Frozen(freeze) {
+        if head.chain_state.epoch() == epoch && head.chain_state.phase() == Phase::Frozen(freeze) {
             match target {
-                Some(target) if head.link.seal(epoch, freeze) => {
+                Some(target) if head.chain_state.seal(epoch, freeze) => {
                     proposal = Some(propose(epoch, target, Some(newcomer)));
                 }
                 _ => head.thaw(),
             }
         }
-        let is_abandoned = head.link.has_abandoned(epoch, freeze);
+        let is_abandoned = head.chain_state.has_abandoned(epoch, freeze);
         let mut next = (is_abandoned || proposal.is_some()).then(|| state.with(id, head))?;
         next.network.send(proposal.unwrap_or(Message::Abandoned { to: newcomer.0, epoch, freeze }));
         Some(next)
@@ -141,14 +144,14 @@ impl State {
         let freezes_left = self.freezes_left.checked_sub(1)?;
         let mut head = self.node(id).clone();
         (head.freezes, head.frozen_for) = (head.freezes + 1, newcomer);
-        head.link.freeze(epoch, head.freezes).then(|| Self { freezes_left, ..self.with(id, head) })
+        head.chain_state.freeze(epoch, head.freezes).then(|| Self { freezes_left, ..self.with(id, head) })
     }
 
     /// `Strict::review_freezes`.
     pub(super) fn seal_reorder(&self, id: Id, target: &[Id]) -> Option<Self> {
         let mut head = self.node(id).clone();
-        let epoch = head.link.epoch();
-        let mut next = head.link.seal(epoch, head.freezes).then(|| self.with(id, head))?;
+        let epoch = head.chain_state.epoch();
+        let mut next = head.chain_state.seal(epoch, head.freezes).then(|| self.with(id, head))?;
         next.network.send(propose(epoch, target, None));
         Some(next)
     }
@@ -157,9 +160,9 @@ impl State {
     pub(super) fn offer(&self, id: Id) -> Option<Self> {
         let mut node = self.node(id).clone();
         let Batch::Complete(freeze, applied) = node.batch else { return None };
-        let (to, newcomer, epoch) = (node.head()?, (id, node.process.incarnation), node.link.epoch());
+        let (to, newcomer, epoch) = (node.head()?, (id, node.process.incarnation), node.chain_state.epoch());
         node.batch = Batch::Offered(freeze);
-        let mut next = node.link.offer(epoch, applied).then(|| self.with(id, node))?;
+        let mut next = node.chain_state.offer(epoch, applied).then(|| self.with(id, node))?;
         next.network.send(Message::Offer { to, newcomer, epoch, freeze });
         Some(next)
     }
@@ -167,33 +170,33 @@ impl State {
     /// `Strict::on_abandoned`.
     pub(super) fn on_abandoned(&self, id: Id, epoch: Epoch, freeze: FreezeId) -> Option<Self> {
         let node = self.node(id);
-        let is_current = node.link.epoch() == epoch && node.batch == Batch::Offered(freeze);
+        let is_current = node.chain_state.epoch() == epoch && node.batch == Batch::Offered(freeze);
         is_current.then(|| self.change(id, Node::end_batch))
     }
 }
 
 impl Node {
     fn head(&self) -> Option<Id> {
-        self.link.members().first().copied()
+        self.chain_state.members().first().copied()
     }
 
     /// Whether `Targets::proposal` could return this chain: it is new, and has only members and the newcomer.
     fn may_propose(&self, target: &[Id], newcomer: Option<Id>) -> bool {
-        let members = self.link.members();
+        let members = self.chain_state.members();
         target != members
             && target.iter().all(|id| members.contains(id) || newcomer == Some(*id))
             && newcomer.is_none_or(|id| target.contains(&id))
     }
 
     pub(super) fn thaw(&mut self) {
-        if self.link.thaw() {
+        if self.chain_state.thaw() {
             self.frozen_for = 0;
         }
     }
 
     /// Gives up a batch, or takes back its offer.
     pub(super) fn end_batch(&mut self) {
-        self.link.withdraw(self.link.epoch());
+        self.chain_state.withdraw(self.chain_state.epoch());
         self.batch = Batch::Idle;
     }
 }

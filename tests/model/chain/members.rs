@@ -17,7 +17,10 @@ impl ChainModel {
             if 0 < state.restarts_left {
                 self.restart_actions(id, actions);
             }
-            if 0 < state.stalls_left && node.link.place().is_some() && 2 < node.link.members().len() {
+            if 0 < state.stalls_left
+                && node.chain_state.place().is_some()
+                && 2 < node.chain_state.members().len()
+            {
                 actions.push(Action::Stall(id));
             }
         }
@@ -90,13 +93,13 @@ impl ChainModel {
     pub(super) fn learn(&self, state: &State, id: Id, epoch: Epoch) -> Option<State> {
         let (before, mut node) = (state.node(id), state.node(id).clone());
         let released = self.install(id, &mut node, &state.values[epoch as usize - 1]);
-        if (node.link.epoch(), node.is_listed, node.is_down)
-            == (before.link.epoch(), before.is_listed, before.is_down)
+        if (node.chain_state.epoch(), node.is_listed, node.is_down)
+            == (before.chain_state.epoch(), before.is_listed, before.is_down)
         {
             return None;
         }
         let mut next = state.with(id, node.clone());
-        if node.link.is_tail() && node.link.has_copies() {
+        if node.chain_state.is_tail() && node.chain_state.has_copies() {
             released.into_iter().for_each(|request| next.acknowledge(&node.data, request));
         }
         next.send_unconfirmed(&node);
@@ -106,19 +109,19 @@ impl ChainModel {
     pub(super) fn install(&self, id: Id, node: &mut Node, chains: &Chains) -> VecDeque<Request> {
         let chain = &chains.chains[0];
         (node.known, node.is_listed) = (chains.epoch, chains.lists(id, &node.process));
-        if node.link.epoch() != chain.epoch {
+        if node.chain_state.epoch() != chain.epoch {
             // The batch or offer names the old epoch, so it has no further effect.
             (node.batch, node.frozen_for) = (Batch::Idle, 0);
         }
         let is_listed = node.is_listed || self.has(Mutation::RestartedProcessKeepsPlace);
-        let released = node.link.install(chain, is_listed.then_some(id));
+        let released = node.chain_state.install(chain, is_listed.then_some(id));
         node.is_down = self.compares() && !chains.is_up(chain);
-        if node.link.place().is_some() {
-            let current = Position { epoch: chain.epoch, sequence: node.link.applied() };
+        if node.chain_state.place().is_some() {
+            let current = Position { epoch: chain.epoch, sequence: node.chain_state.applied() };
             self.set_label(node, node.label.in_chain(current));
         }
         if self.has(Mutation::UnconfirmedWritesAreDropped) {
-            node.link.confirm(chain.epoch, node.link.applied()).for_each(drop);
+            node.chain_state.confirm(chain.epoch, node.chain_state.applied()).for_each(drop);
         }
         released
     }
@@ -139,10 +142,15 @@ impl ChainModel {
 impl State {
     /// `Strict::on_stall`.
     pub(super) fn stall(&self, id: Id) -> Self {
-        let link = &self.node(id).link;
-        let members = link.members().iter().copied().filter(|member| *member != id).collect();
-        let proposal =
-            Proposal { partition: 0, epoch: link.epoch(), members, newcomer: None, is_complete: false };
+        let chain_state = &self.node(id).chain_state;
+        let members = chain_state.members().iter().copied().filter(|member| *member != id).collect();
+        let proposal = Proposal {
+            partition: 0,
+            epoch: chain_state.epoch(),
+            members,
+            newcomer: None,
+            is_complete: false,
+        };
         let mut next = Self { stalls_left: self.stalls_left - 1, ..self.clone() };
         next.network.send(Message::Propose(proposal));
         next

@@ -1,4 +1,4 @@
-//! One partition's chain over an atomic register: [`Link`] and [`Chains`] under the glue of the server's drivers.
+//! One partition's chain over an atomic register: [`ChainState`] and [`Chains`] under the glue of the server's drivers.
 //!
 //! The register may deactivate and activate any members at any time, and grant any proposal that was ever made. Nodes learn
 //! its values late and may skip some. Every timeout may fire at any time.
@@ -18,7 +18,7 @@ mod restarts;
 pub use restarts::Found;
 
 use crate::common::{Network, Shared, first_process, founding};
-use crate::strict::chain_state::{FreezeId, Link, Sequence};
+use crate::strict::chain_state::{ChainState, FreezeId, Sequence};
 use crate::strict::chains::{Chain, Chains, Epoch, Id, Process, Proposal, Update};
 use crate::strict::compare::{Label, LogHistory, Trust};
 use growth::Batch;
@@ -142,7 +142,7 @@ struct Node {
     known: Epoch,
     /// That value lists this process.
     is_listed: bool,
-    link: Link<Request>,
+    chain_state: ChainState<Request>,
     data: History,
     /// A bit for each request with a completion record.
     completions: u8,
@@ -288,7 +288,7 @@ impl Model for ChainModel {
             Action::Offer(id) => state.offer(id),
             Action::EndBatch(id) => Some(state.change(id, Node::end_batch)),
             Action::Thaw(id) => Some(state.change(id, Node::thaw)),
-            Action::BeginReorder(id) => state.freeze(id, id, state.node(id).link.epoch()),
+            Action::BeginReorder(id) => state.freeze(id, id, state.node(id).chain_state.epoch()),
             Action::SealReorder(id, target) => state.seal_reorder(id, target),
         }?;
         next.forget_dead_messages();
@@ -360,16 +360,16 @@ impl State {
     }
 
     /// Drops messages that only tell states apart. A write or confirmation of an earlier epoch stays while its sequence
-    /// number is new to the receiver, so that it is [`Link`] that must reject it.
+    /// number is new to the receiver, so that it is [`ChainState`] that must reject it.
     fn forget_dead_messages(&mut self) {
-        let link = |id: Id| &self.nodes[id as usize - 1].link;
+        let chain_state = |id: Id| &self.nodes[id as usize - 1].chain_state;
         self.network.retain(|message| match *message {
             Message::Confirm { to, epoch, sequence } => {
-                link(to).epoch() < epoch || link(to).confirmed() < sequence
+                chain_state(to).epoch() < epoch || chain_state(to).confirmed() < sequence
             }
-            Message::Abandoned { to, epoch, .. } => link(to).epoch() <= epoch,
+            Message::Abandoned { to, epoch, .. } => chain_state(to).epoch() <= epoch,
             Message::Write { to, epoch, sequence, .. } => {
-                link(to).epoch() <= epoch || link(to).applied() < sequence
+                chain_state(to).epoch() <= epoch || chain_state(to).applied() < sequence
             }
             Message::Offer { .. } | Message::Propose(_) => true,
         });

@@ -31,25 +31,25 @@ impl ChainModel {
 
     /// `Strict::read` and `may_group`.
     pub(super) fn begin_grouped_read(&self, state: &State, id: Id) -> Option<State> {
-        let (link, data) = (&state.node(id).link, state.node(id).data.clone());
-        let is_committed = link.is_drained() || self.has(Mutation::GroupedReadSeesUnconfirmedWrite);
-        if !link.validates(link.epoch()) || !is_committed {
+        let (chain_state, data) = (&state.node(id).chain_state, state.node(id).data.clone());
+        let is_committed = chain_state.is_drained() || self.has(Mutation::GroupedReadSeesUnconfirmedWrite);
+        if !chain_state.validates(chain_state.epoch()) || !is_committed {
             return None;
         }
-        let mut waiting: Ids = link.members().iter().copied().filter(|member| *member != id).collect();
+        let mut waiting: Ids = chain_state.members().iter().copied().filter(|member| *member != id).collect();
         if self.has(Mutation::CheckSkipsMembers) {
             waiting.truncate(1);
         }
-        let read = GroupedRead { epoch: link.epoch(), waiting, data, shown: state.shown.len() };
+        let read = GroupedRead { epoch: chain_state.epoch(), waiting, data, shown: state.shown.len() };
         Some(State { grouped_read: Some(read), ..state.clone() })
     }
 
     /// `Strict::on_check` and `on_validated`.
     pub(super) fn validate(&self, state: &State, id: Id) -> Option<State> {
-        let (link, mut read) = (&state.node(id).link, state.grouped_read.clone()?);
-        let holds = link.validates(read.epoch)
+        let (chain_state, mut read) = (&state.node(id).chain_state, state.grouped_read.clone()?);
+        let holds = chain_state.validates(read.epoch)
             || self.has(Mutation::CheckIgnoresEpoch)
-            || (self.has(Mutation::CheckIgnoresSeal) && link.epoch() == read.epoch);
+            || (self.has(Mutation::CheckIgnoresSeal) && chain_state.epoch() == read.epoch);
         read.waiting.retain(|member| *member != id);
         holds.then(|| State { grouped_read: Some(read), ..state.clone() })
     }

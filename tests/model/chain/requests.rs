@@ -36,11 +36,11 @@ pub enum Routed {
 impl ChainModel {
     pub(super) fn request_actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (id, node) in state.all_nodes() {
-            if node.link.is_head() {
+            if node.chain_state.is_head() {
                 let last = self.bounds.writes.min(state.requests + 1);
                 actions.extend((1..=last).map(|request| Action::Order(id, request)));
             }
-            if self.bounds.has_reads && state.read.is_none() && node.link.place().is_some() {
+            if self.bounds.has_reads && state.read.is_none() && node.chain_state.place().is_some() {
                 actions.push(Action::BeginRead(id));
             }
         }
@@ -51,20 +51,22 @@ impl ChainModel {
     pub(super) fn order(&self, state: &State, id: Id, request: Request) -> Option<State> {
         let node = state.node(id);
         let is_unchecked =
-            self.has(Mutation::FrozenHeadOrders) && matches!(node.link.phase(), Phase::Frozen(_));
-        if !node.link.may_order() && !is_unchecked {
+            self.has(Mutation::FrozenHeadOrders) && matches!(node.chain_state.phase(), Phase::Frozen(_));
+        if !node.chain_state.may_order() && !is_unchecked {
             return None;
         }
         // The limit on the length only keeps a mutation finite.
         let repeats = self.has(Mutation::RetryIsExecuted) && node.data.len() < 2;
         if node.completions >> request & 1 == 0 || repeats {
-            let ordered_in = if self.compares() { node.link.epoch() } else { 0 };
+            let ordered_in = if self.compares() { node.chain_state.epoch() } else { 0 };
             return Some(State {
                 requests: state.requests.max(request),
                 ..state.apply(id, request, ordered_in)
             });
         }
-        if node.link.unconfirmed().contains(&request) && !self.has(Mutation::RetryIsAnsweredBeforeCommit) {
+        if node.chain_state.unconfirmed().contains(&request)
+            && !self.has(Mutation::RetryIsAnsweredBeforeCommit)
+        {
             return None;
         }
         let mut next = state.clone();
@@ -82,8 +84,8 @@ impl ChainModel {
         ordered_in: Epoch,
     ) -> Option<State> {
         let node = state.node(id);
-        let epoch = if self.has(Mutation::WriteIgnoresEpoch) { node.link.epoch() } else { epoch };
-        match node.link.arrival(epoch, sequence) {
+        let epoch = if self.has(Mutation::WriteIgnoresEpoch) { node.chain_state.epoch() } else { epoch };
+        match node.chain_state.arrival(epoch, sequence) {
             Arrival::Foreign => None,
             Arrival::Duplicate => {
                 let mut next = state.clone();
@@ -104,8 +106,9 @@ impl ChainModel {
         sequence: Sequence,
     ) -> Option<State> {
         let mut node = state.node(id).clone();
-        let epoch = if self.has(Mutation::ConfirmationIgnoresEpoch) { node.link.epoch() } else { epoch };
-        let count = node.link.confirm(epoch, sequence).count();
+        let epoch =
+            if self.has(Mutation::ConfirmationIgnoresEpoch) { node.chain_state.epoch() } else { epoch };
+        let count = node.chain_state.confirm(epoch, sequence).count();
         (0 < count).then(|| state.with(id, node))
     }
 
@@ -124,24 +127,25 @@ impl ChainModel {
     }
 
     /// `Strict::read`.
-    pub(super) fn route(&self, Node { link, .. }: &Node, read: Read) -> Routed {
-        if link.epoch() < read.epoch || link.members().is_empty() {
+    pub(super) fn route(&self, Node { chain_state, .. }: &Node, read: Read) -> Routed {
+        if chain_state.epoch() < read.epoch || chain_state.members().is_empty() {
             return Routed::Hold;
         }
-        let is_same = read.epoch == link.epoch() || self.has(Mutation::ReadKeepsValidationsOfEarlierEpoch);
+        let is_same =
+            read.epoch == chain_state.epoch() || self.has(Mutation::ReadKeepsValidationsOfEarlierEpoch);
         let mut validated = if is_same { read.validated } else { 0 };
-        if let Some(place) = link.place() {
-            if !link.validates(link.epoch()) && !self.has(Mutation::SealedHeadValidates) {
+        if let Some(place) = chain_state.place() {
+            if !chain_state.validates(chain_state.epoch()) && !self.has(Mutation::SealedHeadValidates) {
                 return Routed::Hold;
             }
             validated |= if self.has(Mutation::ReadSkipsMembers) { u8::MAX } else { 1 << place };
         }
-        let unvisited = (0..).zip(link.members()).find(|(place, _)| validated >> place & 1 == 0);
-        let may_answer = link.is_drained() || self.has(Mutation::UndrainedMemberAnswers);
-        let tail = link.members().last().filter(|_| !may_answer || link.place().is_none());
+        let unvisited = (0..).zip(chain_state.members()).find(|(place, _)| validated >> place & 1 == 0);
+        let may_answer = chain_state.is_drained() || self.has(Mutation::UndrainedMemberAnswers);
+        let tail = chain_state.members().last().filter(|_| !may_answer || chain_state.place().is_none());
         match unvisited.map(|(_, next)| next).or(tail) {
             Some(&to) if to == read.to => Routed::Hold,
-            Some(&to) => Routed::Forward(Read { to, epoch: link.epoch(), validated, ..read }),
+            Some(&to) => Routed::Forward(Read { to, epoch: chain_state.epoch(), validated, ..read }),
             None => Routed::Answer,
         }
     }
@@ -153,14 +157,14 @@ impl State {
         let mut node = self.node(id).clone();
         node.data.push(request);
         node.completions |= 1 << request;
-        let sequence = node.link.push(|| request);
+        let sequence = node.chain_state.push(|| request);
         if ordered_in != 0 {
             node.ordered_in[usize::from(request)] = ordered_in;
             node.label_before_write = Some(node.label);
             node.label = Label::exact(Position { epoch: ordered_in, sequence });
         }
         let mut next = self.with(id, node.clone());
-        if node.link.successor().is_some() {
+        if node.chain_state.successor().is_some() {
             next.send_unconfirmed(&node);
         } else {
             next.show(&node.data);
@@ -170,17 +174,27 @@ impl State {
     }
 
     /// `Strict::resend`.
-    pub(super) fn send_unconfirmed(&mut self, Node { link, ordered_in, .. }: &Node) {
-        let Some(to) = link.successor() else { return };
-        for (sequence, &request) in (link.confirmed() + 1..).zip(link.unconfirmed()) {
+    pub(super) fn send_unconfirmed(&mut self, Node { chain_state, ordered_in, .. }: &Node) {
+        let Some(to) = chain_state.successor() else { return };
+        for (sequence, &request) in (chain_state.confirmed() + 1..).zip(chain_state.unconfirmed()) {
             let ordered_in = ordered_in[usize::from(request)];
-            self.network.send(Message::Write { to, epoch: link.epoch(), sequence, request, ordered_in });
+            self.network.send(Message::Write {
+                to,
+                epoch: chain_state.epoch(),
+                sequence,
+                request,
+                ordered_in,
+            });
         }
     }
 
-    fn send_confirmations(&mut self, Node { link, .. }: &Node) {
-        for &to in link.upstream() {
-            self.network.send(Message::Confirm { to, epoch: link.epoch(), sequence: link.confirmed() });
+    fn send_confirmations(&mut self, Node { chain_state, .. }: &Node) {
+        for &to in chain_state.upstream() {
+            self.network.send(Message::Confirm {
+                to,
+                epoch: chain_state.epoch(),
+                sequence: chain_state.confirmed(),
+            });
         }
     }
 

@@ -84,7 +84,7 @@ impl ChainModel {
         if self.has(Mutation::DamageIsForgotten) && found == Found::Whole {
             node.history.damaged_at = 0;
         }
-        node.link.resume_after(node.label.position.sequence);
+        node.chain_state.resume_after(node.label.position.sequence);
         self.install(id, &mut node, &state.values[known as usize - 1]);
         let has_corruption = state.has_corruption || is_corrupt;
         Some(State { restarts_left: state.restarts_left - 1, has_corruption, ..state.with(id, node) })
@@ -107,7 +107,7 @@ impl ChainModel {
                 report: Report { label: node.label, digest, records: node.data.len() as u64 },
                 trust: node.history.trust(&node.process, &chains.members[&id].process),
                 is_stable: !chains.lists(id, &node.process)
-                    || (node.is_down && node.link.epoch() == chain.epoch),
+                    || (node.is_down && node.chain_state.epoch() == chain.epoch),
             }
         };
         let comparison = compare(chains, &update, |_| state.reachable(&update).map(candidate).collect());

@@ -7,7 +7,7 @@
 //! while the client does not take its output.
 
 use super::Pipeline;
-use crate::memcached::Room;
+use crate::memcached::BufferAllowance;
 use crate::memcached::output::OUTPUT_BYTES_MAX;
 use crate::memcached::slot::{Slot, Waiting};
 use crate::memcached::window::{PARALLEL_BYTES_MAX, Window};
@@ -22,41 +22,47 @@ const ROOM_POLL: Duration = Duration::from_millis(10);
 impl Pipeline {
     /// Whether there is room for another command.
     #[inline]
-    pub(in crate::memcached) fn has_room(&self, room: Room) -> bool {
-        if room == Room::Tight {
+    pub(in crate::memcached) fn has_room(&self, allowance: BufferAllowance) -> bool {
+        if allowance == BufferAllowance::Tight {
             return self.is_empty();
         }
         let commands = self.slots.len();
         let reply_fits = self.large_bytes == 0
             || commands == 0
-            || (commands + 1) * self.large_bytes <= self.window.parallel_bytes(room);
-        reply_fits && commands < self.window.size(room) && self.output.has_room()
+            || (commands + 1) * self.large_bytes <= self.window.parallel_bytes(allowance);
+        reply_fits && commands < self.window.size(allowance) && self.output.has_room()
     }
 
     /// Whether the reply with a value of this length may be kept in the slot with this index, or in a new one.
     #[inline]
-    pub(in crate::memcached) fn may_hold(&self, index: Option<usize>, bytes: usize, room: Room) -> bool {
+    pub(in crate::memcached) fn may_hold(
+        &self,
+        index: Option<usize>,
+        bytes: usize,
+        allowance: BufferAllowance,
+    ) -> bool {
         let index = index.unwrap_or(self.slots.len());
         if bytes <= OUTPUT_BYTES_MAX {
-            return Window::may_hold(index, bytes, room);
+            return Window::may_hold(index, bytes, allowance);
         }
         let reserved_bytes = self.slots.get(index).and_then(Slot::waiting).map_or(0, Waiting::reserved_bytes);
-        (index == 0 && room.allows(bytes) && self.output.has_room())
-            || (room == Room::Surplus && self.used_bytes() - reserved_bytes + bytes <= KEPT_BYTES_MAX)
+        (index == 0 && allowance.allows(bytes) && self.output.has_room())
+            || (allowance == BufferAllowance::Surplus
+                && self.used_bytes() - reserved_bytes + bytes <= KEPT_BYTES_MAX)
     }
 
     /// Makes the large reads due whose replies have room, and postpones the others.
     #[inline(never)]
-    pub(super) fn schedule_large_reads(&mut self, now: Instant, room: Room) {
+    pub(super) fn schedule_large_reads(&mut self, now: Instant, allowance: BufferAllowance) {
         let mut bytes = self.used_bytes();
         self.has_unsent_reads = false;
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let Some(waiting) = slot.waiting_mut().filter(|it| it.awaits_room()) else { continue };
             bytes += waiting.large_bytes;
             let fits = if index == 0 {
-                room.allows(waiting.large_bytes)
+                allowance.allows(waiting.large_bytes)
             } else {
-                bytes <= self.window.parallel_bytes(room)
+                bytes <= self.window.parallel_bytes(allowance)
             };
             if fits && self.output.has_room() {
                 waiting.retry_at = now;

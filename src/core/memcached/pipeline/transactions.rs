@@ -112,7 +112,9 @@ impl Pipeline {
                 LocalCommand { key: &access.key, command: &command, token: token_of(self.next_hash()) };
             answer = requests
                 .execute_alone(turn, self.permission, local, &mut scratch)
-                .filter(|it| !is_read || self.may_hold(Some(index), it.reply.value.bytes.len(), context.room))
+                .filter(|it| {
+                    !is_read || self.may_hold(Some(index), it.reply.value.bytes.len(), context.allowance)
+                })
                 .map(|outcome| Answer::from(&outcome));
             if answer.is_none() {
                 let (id, to) = (self.next_id(), ReplyTo::Connection(self.connection));

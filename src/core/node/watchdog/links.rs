@@ -32,7 +32,7 @@ struct Link {
     generation: Generation,
     /// Traffic needs this link, so its silence can take a member out of service.
     is_wanted: bool,
-    /// How long the member has answered no probe, including those of the [survey](super::probe_schedule).
+    /// How long the member has answered no probe, including those of the [idle links](super::probe_schedule).
     unproven_for: Option<Duration>,
     /// The first request since the last response.
     asked_at: Option<Instant>,
@@ -65,7 +65,7 @@ impl Links {
     }
 
     /// Probes an idle link until the member answers. Its silence removes no member from service.
-    pub(super) fn survey(&mut self, member: &Member) {
+    pub(super) fn schedule_probe(&mut self, member: &Member) {
         self.to(member).unproven_for.get_or_insert_default();
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Such links are only reported. Every second probe goes to the node's successor, so each port has one member that watches it.
 //!
-//! Invariant: while all answer, a node starts one probe per [`SURVEY_EVERY`], whatever the size of the cluster.
+//! Invariant: while all answer, a node starts one probe per [`IDLE_PROBE_EVERY`], whatever the size of the cluster.
 
 use super::{State, Watchdog};
 use crate::cluster::Turn;
@@ -10,13 +10,13 @@ use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 
-const SURVEY_EVERY: Duration = Duration::from_secs(11);
+const IDLE_PROBE_EVERY: Duration = Duration::from_secs(11);
 /// If the successor does not answer, up to this many members are probed, which shows whose port is blocked.
 const CHECKED_MAX: usize = 4;
 
 /// The schedule of the probes of idle links.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct ProbeSchedule {
     successor: Option<(MemberId, Generation)>,
     due: Instant,
     count: usize,
@@ -24,7 +24,7 @@ pub(super) struct Survey {
 }
 
 impl Watchdog {
-    pub(super) fn survey_links(&self, turn: &Turn<'_>, State { survey, links, .. }: &mut State) {
+    pub(super) fn probe_idle_links(&self, turn: &Turn<'_>, State { schedule, links, .. }: &mut State) {
         let view = turn.view;
         let others = || {
             let ring = (view.me() + 1..view.members().len() as u16).chain(0..view.me());
@@ -37,18 +37,18 @@ impl Watchdog {
             return;
         };
         let process = (successor.id, successor.peer.generation());
-        if survey.successor.replace(process) != Some(process) {
-            survey.due = turn.now + SURVEY_EVERY;
-            links.survey(successor);
-        } else if survey.due <= turn.now {
-            (survey.due, survey.count) = (turn.now + SURVEY_EVERY, survey.count + 1);
+        if schedule.successor.replace(process) != Some(process) {
+            schedule.due = turn.now + IDLE_PROBE_EVERY;
+            links.schedule_probe(successor);
+        } else if schedule.due <= turn.now {
+            (schedule.due, schedule.count) = (turn.now + IDLE_PROBE_EVERY, schedule.count + 1);
             let place =
-                if survey.count % 2 == 1 { (1 + survey.count / 2) % others().count().max(1) } else { 0 };
-            links.survey(others().nth(place).unwrap_or(successor));
+                if schedule.count % 2 == 1 { (1 + schedule.count / 2) % others().count().max(1) } else { 0 };
+            links.schedule_probe(others().nth(place).unwrap_or(successor));
         }
         let is_silent = links.is_silent(successor.id);
-        if !std::mem::replace(&mut survey.has_spread, is_silent) && is_silent {
-            others().take(CHECKED_MAX).for_each(|member| links.survey(member));
+        if !std::mem::replace(&mut schedule.has_spread, is_silent) && is_silent {
+            others().take(CHECKED_MAX).for_each(|member| links.schedule_probe(member));
         }
     }
 

@@ -51,7 +51,7 @@ pub enum Arrival {
 
 /// The state of one partition, with unconfirmed writes of type `W`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Link<W> {
+pub struct ChainState<W> {
     epoch: Epoch,
     members: Ids,
     needs_two: bool,
@@ -63,14 +63,14 @@ pub struct Link<W> {
     unconfirmed: VecDeque<W>,
 }
 
-impl<W> Default for Link<W> {
+impl<W> Default for ChainState<W> {
     fn default() -> Self {
         let (members, unconfirmed) = (Ids::new(), VecDeque::new());
         Self { epoch: 0, members, needs_two: false, place: None, phase: Phase::Open, applied: 0, unconfirmed }
     }
 }
 
-impl<W> Link<W> {
+impl<W> ChainState<W> {
     /// Moves to a later epoch. `me` is set if the register lists this process. Returns the writes that it no longer keeps;
     /// they are committed if it is now the tail.
     pub fn install(&mut self, chain: &Chain, me: Option<Id>) -> VecDeque<W> {
@@ -183,7 +183,7 @@ impl<W> Link<W> {
         self.applied - self.unconfirmed.len() as u64
     }
 
-    /// The writes after [`Link::confirmed`].
+    /// The writes after [`ChainState::confirmed`].
     #[must_use]
     pub fn unconfirmed(&self) -> &VecDeque<W> {
         &self.unconfirmed
@@ -249,7 +249,7 @@ impl<W> Link<W> {
         self.step(is_spare, Phase::Offered)
     }
 
-    /// Takes back the offer that the head [has abandoned](Link::has_abandoned).
+    /// Takes back the offer that the head [has abandoned](ChainState::has_abandoned).
     pub fn withdraw(&mut self, epoch: Epoch) {
         self.step(epoch == self.epoch && self.phase == Phase::Offered, Phase::Open);
     }

@@ -49,7 +49,7 @@ struct Control {
     recovery: recovery::Recovery,
     /// The register's epoch and the time of the last review.
     reviewed: (u64, Instant),
-    room: admission::Reported,
+    space: admission::Reported,
     /// When masters were last told of quarantined copies, while there are any.
     damage_told_at: Option<Instant>,
 }
@@ -139,7 +139,7 @@ impl LogController {
         if is_due {
             control.reviewed = (chains.epoch, turn.now);
             self.review_recovery(turn, cloud, control, chains);
-            self.exchange_rooms(turn, cloud, &mut control.room, chains);
+            self.exchange_space_reports(turn, cloud, &mut control.space, chains);
             self.backup.report_damage(turn, cloud, &mut control.damage_told_at);
         }
         control.recovery.replay.iter_mut().for_each(|replay| self.apply_fetched(turn, cloud, replay));
@@ -195,7 +195,7 @@ impl LogController {
                 .upkeep
                 .iter_mut()
                 .for_each(|it| it.copies.on_answer(turn, cloud, ticket, answer.clone())),
-            Purpose::Survey(log) => control.recovery.on_inventory(turn.now, (log, from), answer),
+            Purpose::Inventory(log) => control.recovery.on_inventory(turn.now, (log, from), answer),
             Purpose::Replay => control.recovery.on_entries(turn.now, (ticket, from), answer),
         }
     }

@@ -14,7 +14,7 @@ use super::register::Consensus;
 use crate::backup::message::{Ack, Append};
 use crate::backup::scatter::Candidate;
 use crate::backup::segment::SIZES_MAX;
-use crate::backup::space::Room;
+use crate::backup::space::BackupSpace;
 use crate::backup::stream::{PROBE_AFTER, Transport};
 use crate::backup::{SegmentNumber, Size};
 use crate::cluster::{ClusterView, Member, Turn};
@@ -225,17 +225,17 @@ impl LogMaster {
         self.shared.send_replies(turn, joined);
     }
 
-    pub(super) fn on_room(&self, now: Instant, from: Id, room: Room) {
+    pub(super) fn on_backup_space(&self, now: Instant, from: Id, space: BackupSpace) {
         if let Some(cloud) = self.ramcloud.as_deref() {
-            cloud.admission.rooms.lock().insert(from, (room, now));
+            cloud.admission.spaces.lock().insert(from, (space, now));
         }
     }
 
     /// The disk space that a member has last reported; unlimited if there is no report.
-    fn room_of(&self, id: Id) -> Room {
+    fn space_of(&self, id: Id) -> BackupSpace {
         let report =
-            self.ramcloud.as_deref().and_then(|cloud| cloud.admission.rooms.lock().get(&id).copied());
-        report.map_or(Room::UNLIMITED, |(room, _)| room)
+            self.ramcloud.as_deref().and_then(|cloud| cloud.admission.spaces.lock().get(&id).copied());
+        report.map_or(BackupSpace::UNLIMITED, |(space, _)| space)
     }
 
     /// The members that can back up this node's log.
@@ -247,7 +247,7 @@ impl LogMaster {
             is_leaving: view
                 .index_of(MemberId(id))
                 .is_some_and(|index| view.member(index).peer.member_status().leaving),
-            room: self.room_of(id),
+            space: self.space_of(id),
         };
         others.filter(|(id, _)| !super::withdrawal::has_withdrawn(view, **id)).map(candidate).collect()
     }

@@ -63,7 +63,7 @@ impl ReadGroup {
             self.reads.reserve(READS_EXPECTED - 1);
             self.values.reserve(VALUE_BYTES_EXPECTED);
         }
-        for id in slot.link.members() {
+        for id in slot.chain.members() {
             if let Some(member) = self.members.iter_mut().find(|member| member.id == *id) {
                 member.waiting |= 1 << self.reads.len();
             }
@@ -73,7 +73,7 @@ impl ReadGroup {
             (self.values.len() - bytes.len()..self.values.len(), version)
         });
         let Request { client, key, hops, waited_ms, .. } = *request;
-        let (epoch, status) = (slot.link.epoch(), response.map(|it| it.status));
+        let (epoch, status) = (slot.chain.epoch(), response.map(|it| it.status));
         self.reads.push(GroupedRead { client, key, hops, waited_ms, partition, epoch, status, value });
     }
 

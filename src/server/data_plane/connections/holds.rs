@@ -56,7 +56,7 @@ impl Connections {
         connection: &mut Connection,
         now: Instant,
     ) -> usize {
-        let Some(until) = connection.hold_output(now).filter(|_| self.room().is_ample()) else {
+        let Some(until) = connection.hold_output(now).filter(|_| self.allowance().is_ample()) else {
             entry.held_until.store(0, Relaxed);
             return client.write(connection, now);
         };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::host::CLIENT_KEY;
-use crate::memcached::{Connection, Context, Options, Room};
+use crate::memcached::{BufferAllowance, Connection, Context, Options};
 use crate::peer::RETIRED_REPLIES_SINCE;
 use violet_client::wire::batch::{self, pieces};
 use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
@@ -161,7 +161,7 @@ fn a_request_that_has_waited_through_a_pause_does_not_run() {
         let mut connection = Connection::new(1, now).into_stream(node, options, CLIENT, [0; 16]);
         let resumed = now + stream::START_WITHIN + Duration::from_millis(1);
         connection.receive(resumed, &streamed(1, Verb::Set, b"v"));
-        let context = Context { node, options, connections: 0, room: Room::Ample };
+        let context = Context { node, options, connections: 0, allowance: BufferAllowance::Ample };
         connection.advance(&context, resumed, outbox, &mut Vec::new());
         let reply = stream::decode_reply(&connection.output()[GREETING_BYTES + stream::LENGTH_BYTES..]);
         assert_eq!((reply.unwrap().1, node.replica().usage().keys), (Err(stream::TOO_LATE), 0));
@@ -180,7 +180,7 @@ fn an_idle_stream_stays_longer_than_an_unproven_or_stalled_one() {
             connection.receive(now, &vec![0; input]);
             assert_eq!(connection.deadline(), now + limit);
             for idle in [limit / 2, limit] {
-                let context = Context { node, options, connections: 0, room: Room::Ample };
+                let context = Context { node, options, connections: 0, allowance: BufferAllowance::Ample };
                 connection.advance(&context, now + idle, outbox, &mut Vec::new());
                 assert_eq!(connection.is_finished(), idle == limit);
             }
@@ -206,12 +206,12 @@ fn a_stream_ends_when_its_key_has_encrypted_enough() {
             keys.requests.encrypt(&mut request);
             connection.receive(now, &request);
             connection.advance(
-                &Context { node, options: &options, connections: 0, room: Room::Ample },
+                &Context { node, options: &options, connections: 0, allowance: BufferAllowance::Ample },
                 now,
                 outbox,
                 &mut Vec::new(),
             );
-            assert_eq!(connection.wanted_bytes(Room::Ample) == 0, is_last);
+            assert_eq!(connection.wanted_bytes(BufferAllowance::Ample) == 0, is_last);
         }
     });
 }

@@ -38,9 +38,9 @@ fn finish(world: &mut World, session: usize, expected: &str) -> (u128, usize) {
 fn large_reads_share_round_trips_only_while_buffers_are_in_surplus() {
     for settings in ["replicas=1", STRICT, BACKUPS] {
         let (mut world, expected) = filled(settings, "delay=2ms", &[20_000]);
-        let [parallel, serial] = [Room::Surplus, Room::Ample].map(|room| {
+        let [parallel, serial] = [BufferAllowance::Surplus, BufferAllowance::Ample].map(|allowance| {
             let session = world.send_memcached(0, &key_line("get", KEYS).repeat(3));
-            world.sessions[session].room = room;
+            world.sessions[session].allowance = allowance;
             finish(&mut world, session, &expected.repeat(3))
         });
         assert!(3 * parallel.0 < serial.0 && serial.1 < 100_000, "{settings}: {parallel:?}, {serial:?}");
@@ -52,9 +52,9 @@ fn replies_of_any_length_keep_their_order_under_packet_loss() {
     let lengths = [17_000, 300_000, 10, 40_000, 16_380, 90_000, 25_000];
     for settings in ["replicas=1", STRICT] {
         let (mut world, expected) = filled(settings, "delay=1ms loss=0.2%", &lengths);
-        for room in [Room::Surplus, Room::Ample] {
+        for allowance in [BufferAllowance::Surplus, BufferAllowance::Ample] {
             let session = world.send_memcached(0, &[key_line("get", KEYS), key_line("gat 0", KEYS)].concat());
-            world.sessions[session].room = room;
+            world.sessions[session].allowance = allowance;
             finish(&mut world, session, &expected.repeat(2));
         }
     }

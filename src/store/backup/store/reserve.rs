@@ -4,7 +4,7 @@
 //! Invariant: a chunk is acknowledged only if it and all that is buffered fit the reserve and the free space.
 
 use super::Store;
-use crate::backup::space::Room;
+use crate::backup::space::BackupSpace;
 
 /// The reserve covers the write buffer, this much for deletes, and 1.5 times the copies for cleaning and recovery.
 const RESERVE_BYTES_MIN: u64 = 4 << 20;
@@ -49,7 +49,7 @@ impl Store {
 
     /// The disk space to report to masters; `None` until the disk is measured.
     #[must_use]
-    pub fn room(&self) -> Option<Room> {
-        Some(Room { spare_bytes: self.unclaimed_bytes()?, stored_bytes: self.usage().1 })
+    pub fn space(&self) -> Option<BackupSpace> {
+        Some(BackupSpace { spare_bytes: self.unclaimed_bytes()?, stored_bytes: self.usage().1 })
     }
 }

@@ -3,10 +3,10 @@
 
 use super::LogController;
 use crate::backup::scatter::Candidate;
-use crate::backup::space::{Contents, Quota, Room};
+use crate::backup::space::{BackupSpace, Contents, Quota};
 use crate::cluster::Turn;
 use crate::ids::MemberId;
-use crate::peer::BACKUP_ROOM_SINCE;
+use crate::peer::BACKUP_SPACE_SINCE;
 use crate::requests::strict::chains::Chains;
 use crate::requests::strict::message::Body;
 use crate::requests::strict::ramcloud::RamCloud;
@@ -29,7 +29,7 @@ pub(super) struct Reported {
 
 impl LogController {
     /// Sends this node's report if it is due, and drops old ones.
-    pub(super) fn exchange_rooms(
+    pub(super) fn exchange_space_reports(
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
@@ -37,21 +37,21 @@ impl LogController {
         chains: &Chains,
     ) {
         let (now, view) = (turn.now, turn.view);
-        cloud.admission.rooms.lock().retain(|_, (_, at)| now.since(*at) < REPORT_LIFETIME);
-        let Some(room) = cloud.store.lock().room().filter(|room| room.is_limited()) else { return };
+        cloud.admission.spaces.lock().retain(|_, (_, at)| now.since(*at) < REPORT_LIFETIME);
+        let Some(space) = cloud.store.lock().space().filter(|space| space.is_limited()) else { return };
         let has_changed =
-            reported.spare_bytes / CHANGE_SHARE < reported.spare_bytes.abs_diff(room.spare_bytes);
+            reported.spare_bytes / CHANGE_SHARE < reported.spare_bytes.abs_diff(space.spare_bytes);
         // A member that has just been activated has no report yet.
         let epoch =
             chains.logs.iter().flat_map(|logs| logs.live.keys()).map(|log| log.since).max().unwrap_or(0);
         if !has_changed && reported.epoch == epoch && now.since(reported.at) < REPORT_EVERY {
             return;
         }
-        *reported = Reported { spare_bytes: room.spare_bytes, epoch, at: now };
+        *reported = Reported { spare_bytes: space.spare_bytes, epoch, at: now };
         for &id in chains.members.keys().filter(|id| chains.is_active(**id)) {
             let peer = view.index_of(MemberId(id)).map(|index| &view.member(index).peer);
-            if peer.is_some_and(|peer| self.shared.link.speaks(peer, BACKUP_ROOM_SINCE)) {
-                self.outbound.send(turn, id, &Body::Room(room), 0);
+            if peer.is_some_and(|peer| self.shared.link.speaks(peer, BACKUP_SPACE_SINCE)) {
+                self.outbound.send(turn, id, &Body::BackupSpace(space), 0);
             }
         }
     }
@@ -60,9 +60,9 @@ impl LogController {
     pub(super) fn quota(&self, cloud: &RamCloud, members: &[Candidate]) -> Option<Quota> {
         // A member that leaves or stands by gets no segments while there are others, and needs no share of their disks.
         let needs_all = members.iter().filter(|it| !it.is_leaving).count() < cloud.backups;
-        let rooms: Vec<Room> =
-            members.iter().filter(|it| needs_all || !it.is_leaving).map(|it| it.room).collect();
-        (cloud.backups <= rooms.len()).then(|| Quota::of(&rooms, cloud.backups))
+        let spaces: Vec<BackupSpace> =
+            members.iter().filter(|it| needs_all || !it.is_leaving).map(|it| it.space).collect();
+        (cloud.backups <= spaces.len()).then(|| Quota::of(&spaces, cloud.backups))
     }
 
     /// Sets which writes are admitted. Returns their credit: the bytes that may be appended before the next review.

@@ -16,7 +16,7 @@ const ASKS_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Upkeep,
-    Survey(LogId),
+    Inventory(LogId),
     Replay,
 }
 

@@ -105,7 +105,7 @@ impl Copies {
         closed.shortages().rev().find_map(|it| {
             let is_eligible = |member: &&Candidate| {
                 !member.is_leaving
-                    && (member.room.takes_copy(it.length) || it.holders.contains(&member.backup.id))
+                    && (member.space.takes_copy(it.length) || it.holders.contains(&member.backup.id))
             };
             let eligible: Vec<Candidate> = members.iter().filter(is_eligible).copied().collect();
             let source = *it.sources.get(self.attempts / 2 % it.sources.len().max(1))?;

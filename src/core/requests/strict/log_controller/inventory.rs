@@ -37,9 +37,9 @@ struct Answers {
     not_before: Instant,
 }
 
-/// The survey of one dead log's segment copies.
+/// The inventory of one dead log's segment copies.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct SegmentInventory {
     pub(super) findings: Option<Findings>,
     /// The running round: when it began, and what each member has answered.
     round: Option<(Instant, VecMap<Id, Answers>)>,
@@ -47,7 +47,7 @@ pub(super) struct Survey {
     asks_inactive: bool,
 }
 
-impl Survey {
+impl SegmentInventory {
     /// Whether a round is running.
     pub(super) fn is_busy(&self) -> bool {
         self.round.is_some()
@@ -82,7 +82,7 @@ impl Survey {
             let Answers { inventory, is_complete, not_before } = answers.entry(member).or_default();
             if !*is_complete && *not_before <= turn.now {
                 let request = Request::Fence(log, inventory.next.unwrap_or(0));
-                if asks.ask(turn, member, Purpose::Survey(log), (&request, &[])).is_some()
+                if asks.ask(turn, member, Purpose::Inventory(log), (&request, &[])).is_some()
                     && inactive.contains(&member)
                 {
                     asks.note_inactive(member);

@@ -1,4 +1,4 @@
-//! Takes each dead log from its survey to new masters: the leader divides its partitions, each member replays its share into
+//! Takes each dead log from its inventory to new masters: the leader divides its partitions, each member replays its share into
 //! its own log, and claims the partitions in the register once the backups have fsynced them.
 //!
 //! Invariant: a partition is served only after the register has granted its claim, and a dead log is deleted only after that.
@@ -8,7 +8,7 @@
 //! recovery of all logs.
 
 use super::asks::Answer;
-use super::inventory::Survey;
+use super::inventory::SegmentInventory;
 use super::replay::{Progress, Replay};
 use super::{Control, LogController};
 use crate::backup::assignment::{Orphan, assign};
@@ -24,8 +24,8 @@ use crate::requests::strict::target::Targets;
 use crate::sorted::{VecMap, VecSet};
 use crate::time::{Duration, Instant};
 
-/// The leader waits this long for the surveys of further dead logs.
-const SURVEY_WAIT: Duration = Duration::from_secs(1);
+/// The leader waits this long for the inventories of further dead logs.
+const INVENTORY_WAIT: Duration = Duration::from_secs(1);
 /// How long another member's replay of a dead log takes priority over this node's re-replication.
 const URGENT_FOR: Duration = Duration::from_secs(10);
 /// A node that had no memory for a partition takes none for this long.
@@ -34,7 +34,7 @@ const NO_SPACE_PAUSE: Duration = Duration::from_secs(5);
 /// The state of one dead log on this node.
 #[derive(Debug)]
 pub(super) struct Dead {
-    pub(super) survey: Survey,
+    pub(super) inventory: SegmentInventory,
     noticed_at: Instant,
 }
 
@@ -69,7 +69,7 @@ impl Recovery {
     }
 
     pub(super) fn on_inventory(&mut self, now: Instant, (log, from): (LogId, Id), answer: Answer<'_>) {
-        self.dead.entry(log).and_modify(|dead| dead.survey.on_answer(now, from, answer));
+        self.dead.entry(log).and_modify(|dead| dead.inventory.on_answer(now, from, answer));
     }
 
     pub(super) fn on_entries(&mut self, now: Instant, ticket: (u64, Id), answer: Answer<'_>) {
@@ -80,7 +80,12 @@ impl Recovery {
 
     /// The findings of a log, if they allow a replay.
     fn usable(&self, log: LogId, dead: &DeadLog) -> Option<&super::inventory::Findings> {
-        self.dead.get(&log)?.survey.findings.as_ref().filter(|it| it.plan.gap.is_none() || dead.accepts_loss)
+        self.dead
+            .get(&log)?
+            .inventory
+            .findings
+            .as_ref()
+            .filter(|it| it.plan.gap.is_none() || dead.accepts_loss)
     }
 }
 
@@ -136,7 +141,7 @@ impl LogController {
                     name_of(turn.view, log.master)
                 );
                 turn.outbox.say(Level::Warn, "recovery-begun", text);
-                Dead { survey: Survey::default(), noticed_at: turn.now }
+                Dead { inventory: SegmentInventory::default(), noticed_at: turn.now }
             });
         }
         let is_current =
@@ -149,7 +154,7 @@ impl LogController {
         recovery.replay.take_if(|replay| replay.partitions.is_empty());
     }
 
-    /// Advances the surveys, the replay and the claims. Returns whether more work is due within milliseconds.
+    /// Advances the inventories, the replay and the claims. Returns whether more work is due within milliseconds.
     pub(super) fn continue_recovery(
         &self,
         turn: &mut Turn<'_>,
@@ -163,7 +168,7 @@ impl LogController {
         if logs.dead.is_empty() || logs.of(self.me) != Some(own) {
             return false;
         }
-        let has_news = self.advance_surveys(turn, control, chains, logs);
+        let has_news = self.advance_inventories(turn, control, chains, logs);
         if has_news || control.reviewed.1 == turn.now {
             self.divide(turn, &control.recovery, chains, logs);
         }
@@ -175,12 +180,12 @@ impl LogController {
         let recovery = &control.recovery;
         let is_stuck = |(log, dead): (&LogId, &DeadLog)| {
             recovery.usable(*log, dead).is_none()
-                && recovery.dead.get(log).is_some_and(|it| !it.survey.is_busy())
+                && recovery.dead.get(log).is_some_and(|it| !it.inventory.is_busy())
         };
         !logs.dead.iter().all(is_stuck)
     }
 
-    fn advance_surveys(
+    fn advance_inventories(
         &self,
         turn: &mut Turn<'_>,
         Control { recovery, asks, .. }: &mut Control,
@@ -193,22 +198,22 @@ impl LogController {
         let inactive: VecSet<Id> = known
             .filter(|id| !chains.is_active(*id) && self.consensus.can_read_from(turn, chains, *id))
             .collect();
-        for (log, Dead { survey, noticed_at }) in &mut recovery.dead {
+        for (log, Dead { inventory, noticed_at }) in &mut recovery.dead {
             let Some(dead) = logs.dead.get(log) else { continue };
-            let is_first = survey.findings.is_none();
+            let is_first = inventory.findings.is_none();
             // A complete plan stays valid while others replay. A gap does not: the leader may know a backup that is back.
-            if survey.findings.as_ref().is_none_or(|it| it.plan.gap.is_some())
+            if inventory.findings.as_ref().is_none_or(|it| it.plan.gap.is_some())
                 || dead.shares.contains_key(&None)
                 || (!is_replaying && URGENT_FOR <= turn.now.since(*noticed_at))
             {
-                survey.refresh(turn.now, &members);
+                inventory.refresh(turn.now, &members);
             }
             let anchor = if inject!(self.shared.replica, anchors_are_ignored) {
                 dead.anchor.segment.min(1)
             } else {
                 dead.anchor.segment
             };
-            has_news |= survey.advance(
+            has_news |= inventory.advance(
                 turn,
                 asks,
                 (*log, anchor),
@@ -217,7 +222,7 @@ impl LogController {
             );
 
             if let Some(plan) =
-                survey.findings.as_ref().map(|it| &it.plan).filter(|plan| is_first && plan.gap.is_none())
+                inventory.findings.as_ref().map(|it| &it.plan).filter(|plan| is_first && plan.gap.is_none())
             {
                 let (master, mib) = (
                     name_of(turn.view, log.master),
@@ -236,13 +241,13 @@ impl LogController {
     /// At the leader, assigns the partitions of the logs that can be replayed. They are balanced together, so that after a
     /// restart of all nodes each gets its own partitions back.
     fn divide(&self, turn: &Turn<'_>, recovery: &Recovery, chains: &Chains, logs: &Logs) {
-        let is_surveyed = |log: &LogId| {
+        let is_inventoried = |log: &LogId| {
             recovery.dead.get(log).is_some_and(|it| {
-                it.survey.findings.is_some() || SURVEY_WAIT <= turn.now.since(it.noticed_at)
+                it.inventory.findings.is_some() || INVENTORY_WAIT <= turn.now.since(it.noticed_at)
             })
         };
-        let is_due =
-            logs.dead.values().any(|it| it.shares.contains_key(&None)) && logs.dead.keys().all(is_surveyed);
+        let is_due = logs.dead.values().any(|it| it.shares.contains_key(&None))
+            && logs.dead.keys().all(is_inventoried);
         if !is_due || self.consensus.leader() != Some(self.me) {
             return;
         }
@@ -337,7 +342,10 @@ impl LogController {
                 recovery.recovered.push(RecoveredPartitions { partitions: replay.partitions, offset });
             }
             Some(replay) => {
-                _ = recovery.dead.entry(replay.log).and_modify(|it| it.survey = Survey::default())
+                _ = recovery
+                    .dead
+                    .entry(replay.log)
+                    .and_modify(|it| it.inventory = SegmentInventory::default())
             }
             None => {}
         }
@@ -347,7 +355,9 @@ impl LogController {
         let durable = cloud.log.durable_offset();
         for recovered in recovery.recovered.iter_mut().filter(|it| (1..=durable).contains(&it.offset)) {
             recovered.offset = 0;
-            recovered.partitions.retain(|partition, epoch| self.slots.lock(*partition).link.offer(*epoch, 0));
+            recovered
+                .partitions
+                .retain(|partition, epoch| self.slots.lock(*partition).chain.offer(*epoch, 0));
             for (&partition, &epoch) in &recovered.partitions {
                 let newcomer = Some((self.me, own.since));
                 self.wakeups.propose(

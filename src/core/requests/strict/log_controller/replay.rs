@@ -36,7 +36,7 @@ use superseded::{Reservation, Superseded};
 /// The bounds of how many segments are fetched ahead.
 const AHEAD_MIN: usize = 2;
 const AHEAD_MAX: usize = 64;
-/// A failed request is retried after this long, at the next holder. After `FAILURES_MAX` failures the log is surveyed
+/// A failed request is retried after this long, at the next holder. After `FAILURES_MAX` failures the log is inventoried
 /// again.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 const FAILURES_MAX: usize = 8;
@@ -264,7 +264,7 @@ impl LogController {
     /// Empties a partition for its replay, if it is spare in this epoch.
     pub(super) fn clear_for_replay(&self, now: Instant, partition: u16, epoch: Epoch) -> bool {
         let slot = &mut *self.slots.lock(partition);
-        let is_spare = slot.link.is_spare(epoch);
+        let is_spare = slot.chain.is_spare(epoch);
         if is_spare {
             self.shared.replica.forget_partition(partition);
             self.dedup.reset_completions(now, partition, &mut slot.completions);
@@ -278,7 +278,7 @@ impl LogController {
         while let Some(&partition) = stale.last() {
             if let Some(&epoch) = replay.partitions.get(&partition) {
                 let slot = self.slots.lock(partition);
-                if slot.link.is_spare(epoch) && !self.shared.replica.drop_partition(partition) {
+                if slot.chain.is_spare(epoch) && !self.shared.replica.drop_partition(partition) {
                     return false;
                 }
                 drop(slot);

@@ -3,7 +3,7 @@
 use super::recovery::describe_gap;
 use super::{Control, LogController};
 use crate::backup::LogId;
-use crate::backup::space::Room;
+use crate::backup::space::BackupSpace;
 use crate::cluster::Turn;
 use crate::events::Level;
 use crate::requests::strict::chains::Chains;
@@ -29,12 +29,12 @@ impl LogController {
         }
         let store = cloud.store.lock();
         ((status.copies, status.copy_bytes), status.damaged_copies) = (store.usage(), store.damaged());
-        status.is_disk_full = store.room().is_some_and(Room::is_full);
+        status.is_disk_full = store.space().is_some_and(BackupSpace::is_full);
         drop(store);
         (status.log_free_bytes, status.is_log_full) =
             (cloud.admission.free_bytes.load(Relaxed), cloud.refuses_growth());
         status.replayed_segments = recovery.replay.as_ref().map_or((0, 0), |it| it.segments);
-        let gap_of = |log: &LogId| Some(recovery.dead.get(log)?.survey.findings.as_ref()?.plan.gap);
+        let gap_of = |log: &LogId| Some(recovery.dead.get(log)?.inventory.findings.as_ref()?.plan.gap);
         status.missing =
             logs.dead.iter().find_map(|(log, dead)| Some(describe_gap(turn.view, *log, dead, gap_of(log)??)));
         let has_gap = logs.dead.keys().filter_map(|log| Some((*log, gap_of(log)?.is_some()))).collect();

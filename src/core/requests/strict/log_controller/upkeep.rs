@@ -70,7 +70,7 @@ impl LogController {
         abandon_copies();
         for partition in 0..self.slots.count() {
             let slot = &mut *self.slots.lock(partition);
-            slot.link.withdraw(slot.link.epoch());
+            slot.chain.withdraw(slot.chain.epoch());
             self.pacing.change(&mut slot.completions, |completions| *completions = Completions::default());
         }
         control.is_resetting = true;

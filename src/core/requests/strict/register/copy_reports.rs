@@ -1,7 +1,7 @@
 //! Collects the members' reports on their copies, for [`compare`](super::compare).
 //!
-//! Invariant: a survey belongs to one value of the register. While a chain is down in the value that a node knows, the node does
-//! not change its copy.
+//! Invariant: the reports belong to one value of the register. While a chain is down in the value that a node knows, the
+//! node does not change its copy.
 
 use super::{Consensus, Register};
 use crate::cluster::Turn;
@@ -19,13 +19,13 @@ const PAGES_IN_FLIGHT_MAX: usize = 64;
 
 /// The pages of reports received so far, by member and page number.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct CopyReports {
     pages: VecMap<(Id, u16), Page>,
     in_flight: VecSet<(Id, u16)>,
     retry: Retry,
 }
 
-impl Survey {
+impl CopyReports {
     /// Drops the pages whose sender was behind, so that they are requested again.
     pub(super) fn retry_outdated(&mut self) {
         self.pages.retain(|_, page| page.is_current);
@@ -56,7 +56,7 @@ impl Survey {
 
 impl Consensus {
     /// Requests what is missing of these pages from these processes. Returns whether all have arrived.
-    pub(super) fn survey(
+    pub(super) fn collect_reports(
         &self,
         turn: &mut Turn<'_>,
         register: &mut Register,
@@ -65,33 +65,33 @@ impl Consensus {
     ) -> bool {
         let epoch = register.epoch();
         for &number in numbers {
-            if !register.survey.pages.contains_key(&(self.me, number)) {
+            if !register.copy_reports.pages.contains_key(&(self.me, number)) {
                 let page = self.page(register, epoch, number);
-                register.survey.pages.insert((self.me, number), page);
+                register.copy_reports.pages.insert((self.me, number), page);
             }
         }
-        let survey = &mut register.survey;
+        let copy_reports = &mut register.copy_reports;
         let missing: VecSet<(Id, u16)> = members
             .keys()
             .filter(|id| **id != self.me)
             .flat_map(|id| numbers.iter().map(|number| (*id, *number)))
-            .filter(|key| survey.pages.get(key).is_none_or(|page| page.process != members[&key.0]))
+            .filter(|key| copy_reports.pages.get(key).is_none_or(|page| page.process != members[&key.0]))
             .take(PAGES_IN_FLIGHT_MAX)
             .collect();
         let is_complete = missing.is_empty();
-        if survey.in_flight.is_disjoint(&missing) {
-            survey.retry = Retry::default();
+        if copy_reports.in_flight.is_disjoint(&missing) {
+            copy_reports.retry = Retry::default();
         }
-        if survey.retry.take(turn, missing.iter().map(|(id, _)| MemberId(*id))) {
+        if copy_reports.retry.take(turn, missing.iter().map(|(id, _)| MemberId(*id))) {
             missing.iter().for_each(|&(id, number)| {
-                self.outbound.send_control(turn, id, Control::Survey(epoch, number))
+                self.outbound.send_control(turn, id, Control::AskReports(epoch, number))
             });
-            survey.in_flight = missing;
+            copy_reports.in_flight = missing;
         }
         is_complete
     }
 
-    pub(super) fn on_survey(
+    pub(super) fn on_ask_reports(
         &self,
         turn: &mut Turn<'_>,
         register: &Register,
@@ -105,8 +105,8 @@ impl Consensus {
     }
 
     pub(super) fn on_reports(register: &mut Register, from: Id, page: Page) {
-        if page.epoch == register.epoch() && register.survey.in_flight.contains(&(from, page.number)) {
-            register.survey.pages.insert((from, page.number), page);
+        if page.epoch == register.epoch() && register.copy_reports.in_flight.contains(&(from, page.number)) {
+            register.copy_reports.pages.insert((from, page.number), page);
         }
     }
 

@@ -36,7 +36,7 @@ impl LogController {
     /// Applies a run of entries. If one is invalid or does not fit, empties the partition and returns `false`.
     pub(super) fn apply_run(&self, now: Instant, run: &Run<'_>) -> bool {
         let slot = &mut *self.slots.lock(run.partition);
-        if !slot.link.is_spare(run.epoch) {
+        if !slot.chain.is_spare(run.epoch) {
             return true;
         }
         let fits = match run.superseded {
