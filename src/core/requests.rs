@@ -34,4 +34,4 @@ pub mod strict;
 pub use entry::{NodeRequest, Requests, pieces};
 pub use op::Client;
 pub use protocol::{InProgress, Protocol};
-pub use shared::{Parts, Settings, Shared};
+pub use shared::{Parts, RequestContext, Settings};

@@ -93,13 +93,13 @@ impl Options {
 #[derive(Debug)]
 pub struct Admin {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<AdminState>,
     threads: Vec<JoinHandle<()>>,
 }
 
 /// What the threads share.
 #[derive(Debug)]
-struct Shared {
+struct AdminState {
     options: Options,
     /// Empty until there is a node.
     routes: OnceLock<Routes>,
@@ -135,7 +135,7 @@ impl Admin {
         let listener = TcpListener::bind(address).map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
         let (reader, closer) = Reader::new(listener, options.tls.clone()).map_err(refused)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(AdminState {
             options,
             routes: OnceLock::new(),
             is_resolving: AtomicBool::new(false),
@@ -194,7 +194,7 @@ impl Admin {
     }
 }
 
-impl Shared {
+impl AdminState {
     fn run(&self, calls: &flume::Receiver<Call>) {
         for call in calls {
             if self.stop.load(Ordering::Acquire) {

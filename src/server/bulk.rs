@@ -24,7 +24,7 @@ mod tests;
 
 use crate::ids::{Generation, MemberId};
 use crate::metrics::{Metric, Sheet};
-use crate::net::acceptor::unproven::Standing;
+use crate::net::acceptor::unproven::SourcePriority;
 use crate::net::acceptor::{ACCEPTS_A_ROUND_MAX, Acceptor};
 use crate::outbox::BulkAsk;
 use crate::peer::bulk::BulkKey;
@@ -66,8 +66,8 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     /// Whether a credential admits a connection from this address, and permits a request.
     fn admit(&self, source: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal>;
     /// The priority of an unauthenticated connection, judged by its source address.
-    fn standing(&self, _source: IpAddr) -> Standing {
-        Standing::Client
+    fn priority(&self, _source: IpAddr) -> SourcePriority {
+        SourcePriority::Client
     }
     /// A connection was closed for a cause that its operator should know.
     fn on_refused(&self, _from: SocketAddr, _cause: &'static str) {}

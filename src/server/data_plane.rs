@@ -32,7 +32,7 @@ use connections::Connections;
 use crossbeam_utils::sync::Unparker;
 use gossip_inlet::GossipInlet;
 use ingress::Ingress;
-use job::{DataPlane, ReadQueue, Runner, Shared};
+use job::{DataPlane, ReadQueue, Runner, ThreadSignals};
 use kept_buffers::{Allowance, Lease};
 use listener::policy::Policy;
 use listener::{Listener, Load, Yielding};
@@ -71,14 +71,14 @@ pub(super) struct Parts<'a> {
 /// Listener and workers.
 #[derive(Debug)]
 pub(super) struct DataThreads {
-    pub(super) shared: Arc<Shared>,
+    pub(super) thread_signals: Arc<ThreadSignals>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl DataThreads {
     /// The listener ends first and closes the channel, which ends the workers once it is empty.
     pub(super) fn stop(self) {
-        self.shared.stop();
+        self.thread_signals.stop();
         self.threads.into_iter().for_each(join);
     }
 }
@@ -91,8 +91,8 @@ pub(super) fn start<P: DataPlane>(
 ) -> io::Result<(DataThreads, Arc<JobChannel>)> {
     let Parts { ingress, tcp, storage, mut senders, clock, metrics, slot_bytes } = parts;
     let (policy, poll) = (Policy::new(config, cores()), Poll::new()?);
-    let shared = Arc::new(Shared::new(Waker::new(poll.registry(), listener::WAKER)?));
-    storage.connections.iter().for_each(|it| _ = it.shared.set(Arc::clone(&shared)));
+    let thread_signals = Arc::new(ThreadSignals::new(Waker::new(poll.registry(), listener::WAKER)?));
+    storage.connections.iter().for_each(|it| _ = it.thread_signals.set(Arc::clone(&thread_signals)));
     let pool = BatchPool::new(memory::job_buffers(config), 1, slot_bytes)?;
     let jobs = Arc::new(JobChannel::new(memory::job_channel_capacity(config), pool, config.workers));
     let listener = Listener {
@@ -106,7 +106,7 @@ pub(super) fn start<P: DataPlane>(
         jobs: Arc::clone(&jobs),
         batch: Batch::for_listener(config.batch_datagrams, slot_bytes)?,
         clients: Batch::for_listener(config.batch_datagrams, slot_bytes)?,
-        shared: Arc::clone(&shared),
+        thread_signals: Arc::clone(&thread_signals),
         runner: runner(
             config,
             clock,
@@ -127,7 +127,7 @@ pub(super) fn start<P: DataPlane>(
         let runner = runner(config, clock, metrics, (senders, &storage));
         let worker = Worker {
             plane: Arc::clone(plane),
-            shared: Arc::clone(&shared),
+            thread_signals: Arc::clone(&thread_signals),
             runner: Runner { outbox_bytes_max, outbox: runner.outbox.of_worker(index), ..runner },
             splitter: Splitter { jobs: Arc::clone(&jobs), is_enabled: policy.is_pool },
             input: policy.workers_receive.then(new_input).transpose()?,
@@ -141,7 +141,7 @@ pub(super) fn start<P: DataPlane>(
         threads.push(spawn(format!("v-worker-{}", index + 1), run)?);
     }
     threads.push(spawn("v-listener".into(), move || listener.run())?);
-    Ok((DataThreads { shared, threads }, jobs))
+    Ok((DataThreads { thread_signals, threads }, jobs))
 }
 
 /// The state of a thread that runs the core and sends by these sockets.

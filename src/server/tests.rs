@@ -9,7 +9,7 @@ mod transport;
 
 use super::*;
 use crate::config::{Lanes, OrAuto};
-use crate::data_plane::job::{DataPlane, Shared};
+use crate::data_plane::job::{DataPlane, ThreadSignals};
 use crate::data_plane::listener;
 use crate::data_plane::listener::policy::INLINE_BATCH;
 use crate::metrics::{Metric, Metrics};
@@ -414,21 +414,21 @@ fn a_deadline_that_a_worker_sets_is_kept_by_the_listener() {
 #[test]
 fn the_listener_is_woken_only_for_earlier_deadlines() {
     let mut poll = Poll::new().expect("a poll");
-    let shared = Shared::new(Waker::new(poll.registry(), listener::WAKER).expect("a waker"));
+    let thread_signals = ThreadSignals::new(Waker::new(poll.registry(), listener::WAKER).expect("a waker"));
     let mut events = mio::Events::with_capacity(4);
     let mut is_woken = || {
         poll.poll(&mut events, Some(Duration::ZERO)).expect("polled");
         !events.is_empty()
     };
     let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
-    assert_eq!(shared.announce_sleep(at(9), || at(7)), at(7));
-    shared.wake_for(|| at(10));
-    shared.wake_for(|| Instant::FAR);
+    assert_eq!(thread_signals.announce_sleep(at(9), || at(7)), at(7));
+    thread_signals.wake_for(|| at(10));
+    thread_signals.wake_for(|| Instant::FAR);
     assert!(!is_woken());
-    shared.wake_for(|| at(8));
+    thread_signals.wake_for(|| at(8));
     assert!(is_woken());
     // It is on its way already.
-    shared.wake_for(|| at(7));
+    thread_signals.wake_for(|| at(7));
     assert!(!is_woken());
 }
 

@@ -222,7 +222,7 @@ mod offload {
 
     /// Room for the GRO control message, aligned like its header.
     #[repr(align(8))]
-    struct Control([u8; 32]);
+    struct CmsgBuffer([u8; 32]);
 
     /// Turns on GRO, which only affects speed.
     pub(super) fn enable(socket: &UdpSocket) {
@@ -236,7 +236,7 @@ mod offload {
 
     /// Returns the sender, the total length and the length of each datagram.
     pub(super) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
-        let (mut buffers, mut control) = ([IoSliceMut::new(buffer)], Control([0; 32]));
+        let (mut buffers, mut control) = ([IoSliceMut::new(buffer)], CmsgBuffer([0; 32]));
         let message = recvmsg(socket.as_raw_fd(), &mut buffers, Some(&mut control.0), MsgFlags::empty())?;
         let from: SockaddrStorage = message.address.ok_or(io::ErrorKind::InvalidData)?;
         let from = match from.as_sockaddr_in() {

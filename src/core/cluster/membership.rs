@@ -52,7 +52,7 @@ pub use name::Name;
 use pace::Pace;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-pub use roster::{Known, LEFT_LISTED_FOR, LEFT_LISTED_MAX, Standing};
+pub use roster::{Known, LEFT_LISTED_FOR, LEFT_LISTED_MAX, ListingReason};
 use std::net::SocketAddr;
 use timers::{Timers, Waiting};
 
@@ -116,8 +116,9 @@ impl Membership {
         let me = name.address;
         let seeds: VecMap<_, _> = seeds.iter().filter(|seed| **seed != me).map(|seed| (*seed, 0)).collect();
         let guesses = seeds.keys().map(|seed| Name::at(*seed, 0)).filter(|guess| guess.id != name.id);
-        let known = guesses
-            .map(|name| (name.id, Known { name, state: MemberState::Alive, standing: Standing::Seed }));
+        let known = guesses.map(|name| {
+            (name.id, Known { name, state: MemberState::Alive, listing_reason: ListingReason::Seed })
+        });
         let pace = Pace::new(preset);
         let mut rng = StdRng::seed_from_u64(seed);
         // A random start keeps the nodes from all dialling the same seed first.
@@ -380,7 +381,8 @@ impl Membership {
     }
 
     fn suspect_for(&self) -> Duration {
-        self.pace.suspect_for(self.known.values().filter(|known| !known.standing.is_removed()).count() + 1)
+        self.pace
+            .suspect_for(self.known.values().filter(|known| !known.listing_reason.is_removed()).count() + 1)
     }
 
     fn is_refuted(&self, timer: &Timer<Name>) -> bool {

@@ -1,6 +1,7 @@
 //! Stores the member list, and restores it in the next process. See "Stored members" in docs/internals/membership.md.
 //!
-//! Invariant: a restart changes no member's standing, so `health`, `forget` and tombstone GC still see the same members.
+//! Invariant: a restart does not change why a member is listed, so `health`, `forget` and tombstone GC still see the same
+//! members.
 //! Where the stored lists differ, the later generation of a member wins.
 //!
 //! The records of dead members return to gossip only at the join. Until then they may be outdated: a seed that they call dead
@@ -9,7 +10,7 @@
 use super::Control;
 use crate::cluster::MemberState;
 use crate::cluster::layout::Layout;
-use crate::cluster::membership::{Known, Name, Standing};
+use crate::cluster::membership::{Known, ListingReason, Name};
 use crate::ids::{Generation, MemberId};
 use crate::node::metadata::identity::{Departure, StoredIdentity};
 use crate::node::metadata::persisted_state::{FORMER_MEMBERS_SINCE, PersistedState};
@@ -36,14 +37,14 @@ impl Control {
     /// What the next process needs to be this member and to know the others.
     pub(super) fn identity_to_store(&self) -> StoredIdentity {
         let (mut members, mut tombstones, mut former) = (Vec::new(), Vec::new(), self.dead.pending.clone());
-        for &Known { name, state, standing } in self.membership.known().values() {
+        for &Known { name, state, listing_reason } in self.membership.known().values() {
             let name = self.membership.latest_name(name);
             let is_in = |layout: &Layout| layout.ids().contains(&name.id);
-            match standing {
-                Standing::Seed | Standing::Withdrawn => {}
-                Standing::Forgotten | Standing::Retired => tombstones.push((name, standing)),
-                Standing::Left => former.push((name, Departure::Left)),
-                Standing::Member | Standing::Recalled => {
+            match listing_reason {
+                ListingReason::Seed | ListingReason::Withdrawn => {}
+                ListingReason::Forgotten | ListingReason::Retired => tombstones.push((name, listing_reason)),
+                ListingReason::Left => former.push((name, Departure::Left)),
+                ListingReason::Member | ListingReason::Recalled => {
                     // Before the join the layout is only a guess.
                     if state == MemberState::Alive
                         || !self.layouts.is_founded()
@@ -58,8 +59,8 @@ impl Control {
                 }
             }
         }
-        tombstones.compact_sort_by_key(|(name, standing)| {
-            (*standing == Standing::Retired, Reverse(name.generation))
+        tombstones.compact_sort_by_key(|(name, listing_reason)| {
+            (*listing_reason == ListingReason::Retired, Reverse(name.generation))
         });
         tombstones.truncate(FORGOTTEN_MAX);
         former.compact_sort_by_key(|(name, departure)| {
@@ -83,7 +84,7 @@ impl Control {
         if !self.identity.is_split_off {
             persisted.members().into_iter().for_each(|name| self.membership.recall(now, name));
             for name in persisted.forgotten() {
-                self.membership.apply_tombstone(now, name, Standing::Forgotten, &mut Vec::new());
+                self.membership.apply_tombstone(now, name, ListingReason::Forgotten, &mut Vec::new());
             }
             // The simulator runs older releases by their frame version.
             if FORMER_MEMBERS_SINCE <= self.key.newest() {
@@ -103,7 +104,7 @@ impl Control {
             persisted.departed.keys().filter(|id| !placed.contains(id)).map(|id| (*id, 0)).collect();
         for &(name, departure) in persisted.former() {
             if departure == Departure::Left {
-                self.membership.apply_tombstone(now, name, Standing::Left, &mut Vec::new());
+                self.membership.apply_tombstone(now, name, ListingReason::Left, &mut Vec::new());
                 continue;
             }
             self.dead.pending.push((name, departure));
@@ -123,7 +124,9 @@ impl Control {
         let (view, known) = (self.node.view(), self.membership.known());
         let mut alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
         if alive.any(|member| (1..FORMER_MEMBERS_SINCE).contains(&member.peer.newest_frames())) {
-            self.dead.pending.retain(|(name, _)| known.get(&name.id).is_none_or(|it| it.standing.is_guess()));
+            self.dead
+                .pending
+                .retain(|(name, _)| known.get(&name.id).is_none_or(|it| it.listing_reason.is_guess()));
             return;
         }
         let (contacts, time) = (self.node.metadata.persisted().departed, self.node.clock().time_at(now));

@@ -5,7 +5,7 @@ use super::id_negotiation::{ASK_EVERY, ASKS_PER_ROUND_MAX, IdNegotiation, Refusa
 use super::member_list::{FORGOTTEN_MAX, FORMER_MAX};
 use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
-use crate::cluster::membership::{LEFT_LISTED_FOR, LEFT_LISTED_MAX, Standing};
+use crate::cluster::membership::{LEFT_LISTED_FOR, LEFT_LISTED_MAX, ListingReason};
 use crate::metrics::Metrics;
 use crate::node::metadata::identity::StoredIdentity;
 use crate::node::metadata::persisted_state::PersistedState;
@@ -47,7 +47,7 @@ fn with_controller(check: impl FnOnce(&mut Control, Instant, &mut Outbox)) {
     Membership::new(name, &[], config().gossip, 2, BEGIN).announce_to(BEGIN, address(0), &mut sends);
     assert!(control.membership.handle(BEGIN, &sends[0].1, &mut Vec::new()));
     control.membership.tick(BEGIN, &mut Vec::new());
-    assert_eq!(control.membership.known()[&name.id].standing, Standing::Member);
+    assert_eq!(control.membership.known()[&name.id].listing_reason, ListingReason::Member);
     check(&mut control, BEGIN, &mut outbox);
 }
 
@@ -138,7 +138,7 @@ fn only_the_newest_tombstones_are_persisted() {
     with_controller(|control, now, _| {
         for number in 0..=FORGOTTEN_MAX {
             let name = Name::at(address(10 + number), 1 + number as u64);
-            control.membership.apply_tombstone(now, name, Standing::Forgotten, &mut Vec::new());
+            control.membership.apply_tombstone(now, name, ListingReason::Forgotten, &mut Vec::new());
         }
         let forgotten = control.identity_to_store().forgotten;
         assert_eq!(
@@ -172,9 +172,9 @@ fn only_the_latest_members_that_left_keep_their_state() {
             now = now + Duration::from_millis(1);
             control.membership.recall(now, *name);
         }
-        names
-            .iter()
-            .for_each(|name| control.membership.apply_tombstone(now, *name, Standing::Left, &mut Vec::new()));
+        names.iter().for_each(|name| {
+            control.membership.apply_tombstone(now, *name, ListingReason::Left, &mut Vec::new())
+        });
         control.publish(now, outbox);
         assert_eq!((control.node.view().members().len(), control.node.view().size()), (2 + known.len(), 2));
 

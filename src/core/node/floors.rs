@@ -28,7 +28,7 @@ use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::floors::Floors;
 use crate::replica::state::{ReplicaStates, SyncReason};
-use crate::requests::Shared;
+use crate::requests::RequestContext;
 use crate::sorted::{VecMap, VecSet};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
@@ -109,7 +109,7 @@ pub(crate) struct FloorExchange {
     states: Arc<ReplicaStates>,
     replica: Arc<Replica>,
     anti_entropy: Arc<AntiEntropy>,
-    shared: Arc<Shared>,
+    shared: Arc<RequestContext>,
     metadata: Arc<Metadata>,
     is_strict: bool,
     /// Locked before anti-entropy and the metadata.

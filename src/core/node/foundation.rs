@@ -30,7 +30,7 @@ use crate::requests::pieces::Pieces;
 use crate::requests::scan::Scans;
 use crate::requests::strict::Strict;
 use crate::requests::strict::ramcloud::RamCloud;
-use crate::requests::{Parts, Protocol, Requests, Settings, Shared};
+use crate::requests::{Parts, Protocol, RequestContext, Requests, Settings};
 use crate::storage::chunks::Chunks;
 use crate::storage::ram::{Ram, Tiered};
 use crate::storage::{Budget, Engine};
@@ -139,7 +139,7 @@ impl Foundation {
             states: Arc::clone(&states),
             seed: boot.seed,
         };
-        let shared = Arc::new(Shared::new(parts));
+        let shared = Arc::new(RequestContext::new(parts));
         let ramcloud = remote_log.map(|log| RamCloud::new(config, log, buffers));
         let protocol = Protocol::new(
             Arc::clone(&shared),

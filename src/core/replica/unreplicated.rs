@@ -71,12 +71,12 @@ pub struct Unreplicated {
 #[derive(Debug)]
 pub struct SkipMarks {
     /// Locked before the log.
-    marks: Mutex<Marks>,
+    marks: Mutex<MarkState>,
     journal: Arc<Journal>,
 }
 
 #[derive(Debug, Default)]
-struct Marks {
+struct MarkState {
     logged: Unreplicated,
     /// In sync mode, the log offset after the last mark.
     offset: u64,
@@ -103,7 +103,7 @@ impl SkipMarks {
 
     /// Restores the marks from a replayed log.
     pub fn restore_unreplicated(&self, now: Instant, logged: Unreplicated) {
-        *self.marks.lock() = Marks { logged, offset: 0, added_at: now };
+        *self.marks.lock() = MarkState { logged, offset: 0, added_at: now };
     }
 
     /// Marks the write with this `version` time, which skips a replica at `time`, and reaches no other node if it `is_sole`. Returns the
@@ -172,7 +172,7 @@ impl SkipMarks {
         true
     }
 
-    fn log_marks(&self, marks: &mut Marks, next: Unreplicated) {
+    fn log_marks(&self, marks: &mut MarkState, next: Unreplicated) {
         if std::mem::replace(&mut marks.logged, next) != next {
             let [skipping, sole] = [next.skipping, next.sole].map(|period| [period.from, period.until]);
             self.journal.note(&Entry::Unreplicated { skipping, sole });

@@ -30,7 +30,7 @@ use crate::ids::{RequestKey, Token};
 use crate::metrics::Metric;
 use crate::peer::SESSIONS_SINCE;
 use crate::requests::op::{Client, Op};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::batch::Batch;
 use crate::requests::shared::cold::{Parked, ParkedFrame};
 use crate::storage::Budget;
@@ -50,7 +50,7 @@ pub struct Available {
 }
 
 impl Available {
-    pub(super) fn new(shared: Arc<Shared>, config: &Config, budget: Arc<Budget>, seed: u64) -> Self {
+    pub(super) fn new(shared: Arc<RequestContext>, config: &Config, budget: Arc<Budget>, seed: u64) -> Self {
         let [memory_bytes, cache_bytes] =
             [config.memory_mib, config.reply_cache_mib].map(|mib| (mib as usize) << 20);
         let numbers = Arc::clone(&shared.replica.numbers);

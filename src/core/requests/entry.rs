@@ -15,7 +15,7 @@ use crate::requests::access::Trust;
 use crate::requests::op::ReplyTo;
 use crate::requests::protocol::{InProgress, Protocol};
 use crate::requests::scan::{Scanner, Scans};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Requests {
     /// The state that does not depend on the protocol.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<RequestContext>,
     /// Runs the operations.
     pub protocol: Protocol,
     /// The scans in progress.

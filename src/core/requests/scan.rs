@@ -29,7 +29,7 @@ use crate::cluster::Turn;
 use crate::ids::Token;
 use crate::peer::Message;
 use crate::peer::notice::Notice;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::pending::Pending;
 use crate::requests::strict::Strict;
 
@@ -65,7 +65,7 @@ impl Scans {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scanner<'a> {
     pub(super) scans: &'a Scans,
-    pub(super) shared: &'a Shared,
+    pub(super) shared: &'a RequestContext,
     pub(super) strict: Option<&'a Strict>,
 }
 

@@ -67,7 +67,7 @@ pub(super) type PerRequest<T> = SmallVec<[T; violet_client::wire::batch::REQUEST
 
 /// The state of the request path that does not depend on the protocol.
 #[derive(Debug)]
-pub struct Shared {
+pub struct RequestContext {
     /// The active settings.
     pub settings: Settings,
     pub(super) link: Link,
@@ -112,7 +112,7 @@ pub struct Parts {
     pub seed: u64,
 }
 
-impl Shared {
+impl RequestContext {
     /// Creates the state of a starting node.
     #[must_use]
     pub fn new(parts: Parts) -> Self {

@@ -66,7 +66,7 @@ use crate::ids::MemberId;
 use crate::metrics::Metric;
 use crate::peer::Message;
 use crate::requests::op::ReplyTo;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::deadline::Deadline;
 use crate::storage::Budget;
@@ -78,7 +78,7 @@ use head::ChainHead;
 use local_copy::Stage;
 use log_controller::LogController;
 use log_master::LogMaster;
-use message::{Body, Bundled, Control, Write};
+use message::{Body, Bundled, ControlMessage, Write};
 use newcomer::Newcomer;
 use pacing::Pacing;
 use ramcloud::RamCloud;
@@ -96,7 +96,7 @@ use wakeups::Wakeups;
 /// Lock order: `copies`, `register`, one slot, and then the engine or any other lock here.
 #[derive(Debug)]
 pub struct Strict {
-    shared: Arc<Shared>,
+    shared: Arc<RequestContext>,
     slots: Arc<Slots>,
     due: Arc<Deadline>,
     ramcloud: Option<Arc<RamCloud>>,
@@ -125,7 +125,7 @@ impl Strict {
     /// The state of a starting node. It takes part after [`Consensus::restore`].
     #[must_use]
     pub fn new(
-        shared: Arc<Shared>,
+        shared: Arc<RequestContext>,
         config: &Config,
         budget: Arc<Budget>,
         ramcloud: Option<RamCloud>,
@@ -270,19 +270,19 @@ impl Strict {
             Some(Body::Ack(ack)) => self.master.on_ack(turn, sender, &ack),
             Some(Body::BackupSpace(space)) => self.master.on_backup_space(turn.now, sender, space),
             Some(Body::Confirm(confirmed, held)) => self.replication.on_confirm(turn, &confirmed, held),
-            Some(Body::Control(Control::Offer(incarnation, offers))) => {
+            Some(Body::Control(ControlMessage::Offer(incarnation, offers))) => {
                 self.head.on_offer(turn, (sender, incarnation), offers)
             }
-            Some(Body::Control(Control::Abandoned(offers))) => {
+            Some(Body::Control(ControlMessage::Abandoned(offers))) => {
                 self.newcomer.on_abandoned(turn.now, sender, &offers)
             }
-            Some(Body::Control(Control::Thaw(partitions))) => {
+            Some(Body::Control(ControlMessage::Thaw(partitions))) => {
                 self.head.on_thaw(turn.now, sender, &partitions)
             }
-            Some(Body::Control(Control::Poll(partition, epoch, last))) => {
+            Some(Body::Control(ControlMessage::Poll(partition, epoch, last))) => {
                 self.replication.on_poll(turn, output, sender, (partition, epoch), last)
             }
-            Some(Body::Control(Control::Missing(partition, epoch, missing))) => {
+            Some(Body::Control(ControlMessage::Missing(partition, epoch, missing))) => {
                 self.replication.on_missing(turn, output, (partition, epoch), &missing)
             }
             Some(Body::Control(control)) => self.consensus.on_register_message(turn, sender, control),
@@ -334,7 +334,7 @@ impl Strict {
             is_any = true;
             match Body::decode(bytes) {
                 Some(Body::Request(request)) => {
-                    keys.push((Shared::partition_of(turn, &request.key), request.key))
+                    keys.push((RequestContext::partition_of(turn, &request.key), request.key))
                 }
                 Some(Body::Write { partition, write, .. }) if partition < self.slots.count() => {
                     if let Some(Write { effect: Some(effect), .. }) = Write::decode(write) {

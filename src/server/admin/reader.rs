@@ -7,7 +7,7 @@
 use super::transport::{Tls, Transport};
 use super::{CLIENT_TIME_MAX, REQUEST_BYTES_MAX};
 use crate::Clock;
-use crate::net::acceptor::unproven::{self, Arrival, Standing};
+use crate::net::acceptor::unproven::{self, Arrival, SourcePriority};
 use crate::net::acceptor::{self, Acceptor, DISPLACED};
 use crate::system::descriptors::Port;
 use crate::time::{Duration, Instant};
@@ -199,7 +199,7 @@ impl Connection {
         Self {
             transport: Transport::new(stream, from),
             deadline: now + CLIENT_TIME_MAX,
-            arrival: Arrival::new(Standing::Client, from.ip(), now),
+            arrival: Arrival::new(SourcePriority::Client, from.ip(), now),
             received: Vec::with_capacity(1024),
         }
     }

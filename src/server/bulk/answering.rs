@@ -116,7 +116,7 @@ impl<P: BulkPlane> Answering<P> {
         if !acceptor::make_room(Port::Bulk, &mut stream, is_full, |_| self.displace(tools)) {
             return tools.count(Metric::BulkRefusedFull, 1);
         }
-        let arrival = Arrival::new(self.plane.standing(address.ip()), address.ip(), tools.now());
+        let arrival = Arrival::new(self.plane.priority(address.ip()), address.ip(), tools.now());
         let Some(nonce) = new_nonce() else { return };
         let identity = &tools.identity;
         let talk = Conversation::answer((identity.key)(), identity.me, identity.generation, nonce)

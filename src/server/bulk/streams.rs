@@ -10,7 +10,7 @@ mod outbound;
 
 use super::pipe::Pipe;
 use super::{Bulk, Identity, Times, Tools, WAKER};
-use crate::data_plane::job::{Runner, Shared};
+use crate::data_plane::job::{Runner, ThreadSignals};
 use crate::data_plane::stream_sender::StreamSender;
 use crate::ids::MemberId;
 use crate::node::Node;
@@ -86,7 +86,7 @@ impl Inputs {
         self,
         identity: Identity,
         runner: Runner,
-        data_plane: Arc<Shared>,
+        data_plane: Arc<ThreadSignals>,
     ) -> io::Result<Bulk> {
         let (node, waker, stop) =
             (Arc::clone(&self.node), Arc::clone(&self.waker), Arc::<AtomicBool>::default());
@@ -96,7 +96,7 @@ impl Inputs {
         Ok(Bulk { stop, waker, thread: crate::spawn("v-stream".into(), run)? })
     }
 
-    fn run(mut self, mut driver: Driver, data_plane: &Shared, stop: &AtomicBool) -> io::Result<()> {
+    fn run(mut self, mut driver: Driver, data_plane: &ThreadSignals, stop: &AtomicBool) -> io::Result<()> {
         let (mut events, mut swept_at) = (Events::with_capacity(128), Instant::ZERO);
         let (mut inbound, mut outbound) = (Inbound::default(), Outbound::default());
         while !stop.load(Ordering::Acquire) {

@@ -8,7 +8,7 @@ use crate::bulk::BulkLine;
 use crate::control::Control;
 use crate::data_plane::channel::JobChannel;
 use crate::data_plane::gossip_inlet::{FRAMES_PASSED_ON_MAX, PassedOn};
-use crate::data_plane::job::{Runner, Shared};
+use crate::data_plane::job::{Runner, ThreadSignals};
 use crate::ids::OwnAddress;
 use crate::is_gossip;
 use crate::logging::stderr;
@@ -64,7 +64,7 @@ pub(crate) struct Controller {
     pub(crate) batch: Batch,
     /// The queue for other frames that the kernel has coalesced with gossip from the same member.
     pub(crate) inlet: Arc<JobChannel>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) thread_signals: Arc<ThreadSignals>,
     pub(crate) runner: Runner,
     pub(crate) ticked_at: Instant,
     pub(crate) copy_pool: Arc<super::copy_pool::CopyPool>,
@@ -226,6 +226,6 @@ impl Controller {
             self.runner.exit_if_asked(&*self.node);
         }
         self.runner.flush();
-        self.shared.wake_for(|| self.node.next_deadline());
+        self.thread_signals.wake_for(|| self.node.next_deadline());
     }
 }

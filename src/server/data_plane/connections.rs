@@ -10,7 +10,7 @@ mod poll;
 pub(crate) use poll::{FIRST_CONNECTION, Readiness, SharedPoll};
 
 use super::client_socket::ClientSocket;
-use super::job::Shared;
+use super::job::ThreadSignals;
 use super::{drain, job_size};
 use crate::Clock;
 use crate::config::Config;
@@ -48,7 +48,7 @@ pub(crate) struct Connections {
     pub(crate) options: Options,
     clock: Clock,
     /// Wakes the listener. It is set when that starts.
-    pub(crate) shared: OnceLock<Arc<Shared>>,
+    pub(crate) thread_signals: OnceLock<Arc<ThreadSignals>>,
     /// Lock order: a connection, then this, `ready` or `holds`, then `pending`.
     pub(crate) table: RwLock<Vec<Option<Arc<Entry>>>>,
     /// The open memcached connections, and the open client streams.
@@ -178,7 +178,7 @@ impl Connections {
             node,
             options: Options::new(config, clock.now(), std::process::id()),
             clock,
-            shared: OnceLock::new(),
+            thread_signals: OnceLock::new(),
             table: RwLock::default(),
             count: 0.into(),
             stream_count: 0.into(),
@@ -316,7 +316,10 @@ impl Connections {
     fn wake_at(&self, deadline: Instant) {
         if deadline.as_nanos() < self.deadline.load(SeqCst) {
             self.deadline.fetch_min(deadline.as_nanos(), SeqCst);
-            self.shared.get().into_iter().for_each(|shared| shared.wake_for(|| deadline));
+            self.thread_signals
+                .get()
+                .into_iter()
+                .for_each(|thread_signals| thread_signals.wake_for(|| deadline));
         }
     }
 

@@ -85,16 +85,16 @@ impl DataPlane for Node {
 
 /// What the threads of a node share besides the channels.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ThreadSignals {
     stop: AtomicBool,
-    /// Until when workers may fetch input, in nanoseconds. See [`Shared::allow_fetching`].
+    /// Until when workers may fetch input, in nanoseconds. See [`ThreadSignals::allow_fetching`].
     fetch_until: AtomicU64,
     /// What the listener sleeps until, in nanoseconds; 0 while it is awake.
     listener_sleeps_until: CachePadded<AtomicU64>,
     listener_waker: Waker,
 }
 
-impl Shared {
+impl ThreadSignals {
     pub(crate) fn new(listener_waker: Waker) -> Self {
         Self {
             stop: AtomicBool::new(false),
@@ -127,7 +127,7 @@ impl Shared {
     }
 
     /// Says until when the listener is about to sleep; returns the moment, earlier if a deadline was
-    /// set meanwhile. The fences here and in [`Shared::wake_for`] make sure that either this call sees
+    /// set meanwhile. The fences here and in [`ThreadSignals::wake_for`] make sure that either this call sees
     /// the new deadline or the thread that set it sees the announcement.
     pub(crate) fn announce_sleep(&self, until: Instant, next_deadline: impl Fn() -> Instant) -> Instant {
         self.listener_sleeps_until.store(until.as_nanos(), Ordering::Relaxed);

@@ -12,7 +12,7 @@ mod yielding;
 use super::alarm::{ALARM, Alarm};
 use super::channel::JobChannel;
 use super::ingress::Ingress;
-use super::job::{DataPlane, Runner, Shared};
+use super::job::{DataPlane, Runner, ThreadSignals};
 use super::tcp_clients::{FIRST_TOKEN, TcpClients};
 use crate::net::batch::Batch;
 use crate::system::time_slice;
@@ -53,7 +53,7 @@ pub(crate) struct Listener<P> {
     pub(crate) batch: Batch,
     /// Holds a batch of clients while the earlier frames of members are dispatched; else empty.
     pub(crate) clients: Batch,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) thread_signals: Arc<ThreadSignals>,
     pub(crate) runner: Runner,
     pub(crate) ticked_at: Instant,
     /// The next tick, as of the last round. It saves one scan of the deadlines.
@@ -81,7 +81,7 @@ impl<P: DataPlane> Listener<P> {
         }
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut tcp_credit = Duration::ZERO;
-        while !self.shared.is_stopping() {
+        while !self.thread_signals.is_stopping() {
             if !self.ingress.is_any_ready() && !self.owes_wakeup {
                 self.sleep(&mut events)?;
             } else if self.has_tcp() || !self.ingress.is_any_ready() {
@@ -120,8 +120,9 @@ impl<P: DataPlane> Listener<P> {
         }
         let now = self.now;
         let deadline = || self.tick_moment().min(self.port_deadline());
-        let until =
-            self.shared.announce_sleep(self.tick_at.min(self.port_deadline()).min(now + SLEEP_MAX), deadline);
+        let until = self
+            .thread_signals
+            .announce_sleep(self.tick_at.min(self.port_deadline()).min(now + SLEEP_MAX), deadline);
         let timeout = if until <= now { Some(Duration::ZERO) } else { self.alarm.set(now, until) };
         self.wait(events, timeout)?;
         if self.policy.workers_fetch() {
@@ -133,7 +134,7 @@ impl<P: DataPlane> Listener<P> {
 
     fn wait(&mut self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
         let result = self.poll.poll(events, timeout);
-        self.shared.listener_is_awake();
+        self.thread_signals.listener_is_awake();
         match result {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             Err(_) | Ok(()) => {}

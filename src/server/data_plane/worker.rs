@@ -10,7 +10,7 @@ pub(crate) use split::Splitter;
 use super::channel::JobChannel;
 use super::connections::Entry;
 use super::ingress::{Ingress, Intended};
-use super::job::{DataPlane, Runner, Shared};
+use super::job::{DataPlane, Runner, ThreadSignals};
 use crate::metrics::Metric;
 use crate::net::batch::Batch;
 use crate::node::memory::{WORKER_CLIENT_SLOTS, WORKER_PEER_SLOTS};
@@ -27,7 +27,7 @@ const POLLED_MAX: usize = 8;
 /// One thread of the pool.
 pub(crate) struct Worker<P> {
     pub(crate) plane: Arc<P>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) thread_signals: Arc<ThreadSignals>,
     pub(crate) runner: Runner,
     pub(crate) splitter: Splitter,
     /// Set with `worker-receive=on`.
@@ -65,13 +65,16 @@ impl<P: DataPlane> Worker<P> {
             self.splitter.share_job(&mut job, &self.runner.outbox);
             self.runner.run_job(&*self.plane, job);
             self.end_pass();
-            while self.shared.may_fetch(self.runner.clock.now()) && jobs.queued() == 0 && self.fetch(jobs) {}
+            while self.thread_signals.may_fetch(self.runner.clock.now())
+                && jobs.queued() == 0
+                && self.fetch(jobs)
+            {}
         }
     }
 
     fn end_pass(&mut self) {
         self.runner.flush();
-        self.shared.wake_for(|| self.plane.next_deadline());
+        self.thread_signals.wake_for(|| self.plane.next_deadline());
     }
 
     /// Gives UDP and TCP one turn each, and returns whether either had work.

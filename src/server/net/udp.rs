@@ -227,14 +227,14 @@ fn set_option_at<T>(socket: RawFd, level: libc::c_int, name: libc::c_int, value:
 /// Room for the control messages of one datagram, aligned as the kernel's macros expect.
 #[derive(Clone, Copy)]
 #[repr(C, align(8))]
-struct Control([u8; CONTROL_BYTES]);
+struct CmsgBuffer([u8; CONTROL_BYTES]);
 
 /// Receives batches with `recvmmsg`, reusing its headers.
 pub(crate) struct BatchReceiver {
     headers: Vec<libc::mmsghdr>,
     parts: Vec<libc::iovec>,
     names: Vec<libc::sockaddr_storage>,
-    controls: Vec<Control>,
+    controls: Vec<CmsgBuffer>,
     /// The memory that the headers point at.
     memory: Option<Place>,
     /// How many of the leading `headers` the kernel may have changed since they were set up.
@@ -256,7 +256,7 @@ impl BatchReceiver {
             headers: vec![header; slots],
             parts: vec![part; slots],
             names: vec![name; slots],
-            controls: vec![Control([0; CONTROL_BYTES]); slots],
+            controls: vec![CmsgBuffer([0; CONTROL_BYTES]); slots],
             memory: None,
             used: 0,
             stamps: clock::Stamps::default(),

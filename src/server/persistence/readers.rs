@@ -4,7 +4,7 @@
 //! device's queue full. Invariant: no other thread on the request path reads from the disk.
 
 use super::data::open_file;
-use crate::data_plane::job::{ReadQueue, Runner, Shared};
+use crate::data_plane::job::{ReadQueue, Runner, ThreadSignals};
 use crate::log::slot_name;
 use crate::metrics::Metric;
 use crate::node::{COLD_READS_MAX, Node};
@@ -89,14 +89,15 @@ pub(crate) struct Readers {
 impl Readers {
     /// Starts one thread per runner.
     pub(crate) fn start(
-        (node, shared, slots): (&Arc<Node>, &Arc<Shared>, &Arc<OpenSlots>),
+        (node, thread_signals, slots): (&Arc<Node>, &Arc<ThreadSignals>, &Arc<OpenSlots>),
         (queue, reads): (ReadQueue, Receiver<Option<ColdRead>>),
         runners: impl Iterator<Item = Runner>,
     ) -> io::Result<Self> {
         let start = |(number, runner)| {
-            let (node, shared, slots) = (Arc::clone(node), Arc::clone(shared), Arc::clone(slots));
+            let (node, thread_signals, slots) =
+                (Arc::clone(node), Arc::clone(thread_signals), Arc::clone(slots));
             let (mut reader, reads) =
-                (Reader { node, shared, slots, runner, bytes: Vec::new() }, reads.clone());
+                (Reader { node, thread_signals, slots, runner, bytes: Vec::new() }, reads.clone());
             spawn(format!("v-reader-{number}"), move || {
                 reader.run(&reads);
                 Ok(())
@@ -114,7 +115,7 @@ impl Readers {
 
 struct Reader {
     node: Arc<Node>,
-    shared: Arc<Shared>,
+    thread_signals: Arc<ThreadSignals>,
     slots: Arc<OpenSlots>,
     runner: Runner,
     bytes: Vec<u8>,
@@ -139,7 +140,7 @@ impl Reader {
             self.bytes.clear();
             self.bytes.shrink_to(KEPT_BYTES_MAX);
             self.runner.log_events(&*self.node);
-            self.shared.wake_for(|| self.node.next_deadline());
+            self.thread_signals.wake_for(|| self.node.next_deadline());
         }
     }
 

@@ -80,7 +80,7 @@ fn stall_both(worker_receive: Switch) -> (Gated, Guard, Guard) {
     let (_, listener) = gated.next();
     gated.send(&["read"]);
     gated.send(&["VltP write"; 10]);
-    gated.bench.threads.shared.allow_fetching(Clock::start().now() + PATIENCE);
+    gated.bench.threads.thread_signals.allow_fetching(Clock::start().now() + PATIENCE);
     (gated, worker, listener)
 }
 
@@ -110,9 +110,9 @@ fn by_default_only_the_listener_receives() {
 #[test]
 fn workers_stop_fetching_when_the_listener_stalls() {
     let poll = Poll::new().unwrap();
-    let shared = Shared::new(Waker::new(poll.registry(), listener::WAKER).unwrap());
+    let thread_signals = ThreadSignals::new(Waker::new(poll.registry(), listener::WAKER).unwrap());
     let at = |millis| Instant::ZERO + Duration::from_millis(millis);
-    assert!(!shared.may_fetch(at(100)));
-    shared.allow_fetching(at(100));
-    assert!(shared.may_fetch(at(119)) && !shared.may_fetch(at(120)));
+    assert!(!thread_signals.may_fetch(at(100)));
+    thread_signals.allow_fetching(at(100));
+    assert!(thread_signals.may_fetch(at(119)) && !thread_signals.may_fetch(at(120)));
 }

@@ -136,6 +136,8 @@ const GROUP_PREFIXES: &[(&str, Group)] = &[
     ("crossbeam", Group::Channel),
     ("flume", Group::Channel),
     ("mio::", Group::Channel),
+    ("server::ThreadSignals::", Group::Channel),
+    // Its name up to release 0.5.0.
     ("server::Shared::", Group::Channel),
     ("server::JobChannel::", Group::Channel),
     ("server::Sleepers::", Group::Channel),

@@ -13,7 +13,7 @@
 //! one, and both win over nodes that have reached too few seeds to decide.
 
 use super::compare::{Comparison, KIND_FOCA};
-use super::{FocaRuntime, Membership, Name, SEED_GRACE, Standing};
+use super::{FocaRuntime, ListingReason, Membership, Name, SEED_GRACE};
 use crate::ids::{Generation, MemberId};
 use crate::time::Instant;
 use foca::{Codec, Member, PostcardCodec};
@@ -143,7 +143,7 @@ impl Membership {
     }
 
     fn expects_others(&self) -> bool {
-        self.has_seeds() || self.known.values().any(|known| known.standing == Standing::Recalled)
+        self.has_seeds() || self.known.values().any(|known| known.listing_reason == ListingReason::Recalled)
     }
 
     /// The name of a packet's sender.

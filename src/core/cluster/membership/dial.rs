@@ -19,7 +19,7 @@ impl Membership {
         let mut active =
             HashSet::with_capacity_and_hasher(self.known.len(), RandomState::with_seeds(0, 1, 2, 3));
         active.extend(self.foca.iter_members().map(|member| member.id().address));
-        let known = self.known.values().filter(|known| !known.standing.is_removed());
+        let known = self.known.values().filter(|known| !known.listing_reason.is_removed());
         let absent = known.map(|known| known.name.address).chain(self.seeds.keys().copied());
         let absent = absent.filter(|address| *address != self.me && !active.contains(address));
         self.dialled_at

@@ -26,7 +26,7 @@ pub const LEFT_LISTED_FOR: Duration = Duration::from_secs(60);
 
 /// Why an ID is on the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum ListingReason {
     /// It derives from a seed address.
     Seed,
     /// It was a seed, and is probably no member.
@@ -43,7 +43,7 @@ pub enum Standing {
     Forgotten,
 }
 
-impl Standing {
+impl ListingReason {
     /// Whether it is hidden from operators and never dialled.
     #[must_use]
     pub fn is_removed(self) -> bool {
@@ -79,7 +79,7 @@ pub struct Known {
     /// Whether it is down.
     pub state: MemberState,
     /// Why it is listed.
-    pub standing: Standing,
+    pub listing_reason: ListingReason,
 }
 
 impl Membership {
@@ -132,7 +132,7 @@ impl Membership {
         let there = self.known.values().filter(|known| known.name.address == address);
         there
             .max_by_key(|known| {
-                (known.state == MemberState::Alive, !known.standing.is_gone(), known.name.generation)
+                (known.state == MemberState::Alive, !known.listing_reason.is_gone(), known.name.generation)
             })
             .map(|it| it.name.id)
     }
@@ -142,7 +142,7 @@ impl Membership {
     #[must_use]
     pub fn is_listed(&self, address: SocketAddr) -> bool {
         let is_recalled =
-            |known: &Known| known.standing == Standing::Recalled && known.name.address == address;
+            |known: &Known| known.listing_reason == ListingReason::Recalled && known.name.address == address;
         let trusts_recalled = self.seeds.is_empty() || !self.has_own_ids;
         self.seeds.contains_key(&address) || (trusts_recalled && self.known.values().any(is_recalled))
     }
@@ -182,8 +182,8 @@ impl Membership {
     /// Stops counting the selected seeds as members. They are still dialled.
     pub fn withdraw_seeds(&mut self, now: Instant, is_selected: impl Fn(SocketAddr) -> bool) {
         for known in self.known.values_mut() {
-            if known.standing == Standing::Seed && is_selected(known.name.address) {
-                (known.standing, known.state) = (Standing::Withdrawn, MemberState::Down(now));
+            if known.listing_reason == ListingReason::Seed && is_selected(known.name.address) {
+                (known.listing_reason, known.state) = (ListingReason::Withdrawn, MemberState::Down(now));
                 self.changes += 1;
             }
         }
@@ -198,7 +198,7 @@ impl Membership {
         let site = seed.map(|seed| seed.name.site).filter(|site| !site.is_none()).unwrap_or(name.site);
         let state = seed.map_or(MemberState::Down(now), |seed| seed.state);
         let name = Name { generation: 0, site, ..name };
-        self.known.insert(name.id, Known { name, state, standing: Standing::Recalled });
+        self.known.insert(name.id, Known { name, state, listing_reason: ListingReason::Recalled });
         self.has_own_ids |= name.has_own_id();
         self.changes += 1;
     }
@@ -217,7 +217,7 @@ impl Membership {
     /// Supersedes each outdated tombstone with a Down record, which also corrects the node that stored it.
     fn refute_tombstones(&mut self, now: Instant) {
         let tombstones =
-            self.others().filter(|record| Standing::of(record).is_gone()).map(|record| *record.id());
+            self.others().filter(|record| ListingReason::of(record).is_gone()).map(|record| *record.id());
         let later = tombstones.filter_map(|name| Some(self.latest_name(name)).filter(|it| *it != name));
         let records: Vec<_> = later.map(|name| Member::new(name, 0, State::Down)).collect();
         if !records.is_empty() {
@@ -242,18 +242,25 @@ impl Membership {
         }
     }
 
-    /// Gossips a tombstone for a member that is down. `standing` is [`Standing::Left`] or [`Standing::Forgotten`].
+    /// Gossips a tombstone for a member that is down. `listing_reason` is [`ListingReason::Left`] or
+    /// [`ListingReason::Forgotten`].
     pub fn bury(
         &mut self,
         now: Instant,
         id: MemberId,
-        standing: Standing,
+        listing_reason: ListingReason,
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) {
         self.refresh(now);
-        let is_due = |known: &&Known| known.state != MemberState::Alive && known.standing != standing;
+        let is_due =
+            |known: &&Known| known.state != MemberState::Alive && known.listing_reason != listing_reason;
         if let Some(name) = self.known.get(&id).filter(is_due).map(|known| self.latest_name(known.name)) {
-            self.apply_tombstone(now, Name { generation: name.generation + 1, ..name }, standing, sends);
+            self.apply_tombstone(
+                now,
+                Name { generation: name.generation + 1, ..name },
+                listing_reason,
+                sends,
+            );
         }
     }
 
@@ -278,12 +285,12 @@ impl Membership {
         &mut self,
         now: Instant,
         name: Name,
-        standing: Standing,
+        listing_reason: ListingReason,
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) {
-        let incarnation = if standing == Standing::Left { LEFT } else { FORGOTTEN };
+        let incarnation = if listing_reason == ListingReason::Left { LEFT } else { FORGOTTEN };
         let record = Member::new(name, incarnation, State::Down);
-        if standing == Standing::Forgotten {
+        if listing_reason == ListingReason::Forgotten {
             // Only this node knows, and the operator expects the alerts to clear now.
             self.send_to_all(&record, sends);
         }
@@ -294,7 +301,7 @@ impl Membership {
     /// Marks a seed that refuses this node as down, unless gossip shows it alive.
     pub fn give_up(&mut self, now: Instant, address: SocketAddr) {
         for known in self.known.values_mut().filter(|known| known.name.address == address) {
-            if known.state == MemberState::Alive && known.standing != Standing::Member {
+            if known.state == MemberState::Alive && known.listing_reason != ListingReason::Member {
                 known.state = MemberState::Down(now);
                 self.changes += 1;
             }
@@ -316,13 +323,13 @@ impl Membership {
                 Some(MemberState::Alive) | None => MemberState::Down(now),
             };
             let is_retired = before.map_or(LEFT_LISTED_MAX <= left_count, |it| {
-                it.standing == Standing::Retired && it.name == name
+                it.listing_reason == ListingReason::Retired && it.name == name
             });
-            let standing = match Standing::of(record) {
-                Standing::Left if is_retired => Standing::Retired,
-                standing => standing,
+            let listing_reason = match ListingReason::of(record) {
+                ListingReason::Left if is_retired => ListingReason::Retired,
+                listing_reason => listing_reason,
             };
-            let known = Known { name, state, standing };
+            let known = Known { name, state, listing_reason };
             if before == Some(known) {
                 continue;
             }
@@ -330,7 +337,7 @@ impl Membership {
                 |before: Known| Known { name: Name { generation: name.generation, ..before.name }, ..before };
             self.changes += u64::from(before.map(renewed) != Some(known));
             self.has_own_ids |= name.has_own_id();
-            left_count += usize::from(standing == Standing::Left);
+            left_count += usize::from(listing_reason == ListingReason::Left);
             has_newcomers |= before.is_none();
             self.known.insert(name.id, known);
             self.seeds.entry(name.address).and_modify(|latest| *latest = name.generation.max(*latest));
@@ -345,8 +352,8 @@ impl Membership {
 
     /// The listed members that have left, each with the time at which it went down.
     fn left(&self) -> impl Iterator<Item = (Instant, MemberId)> {
-        self.known.values().filter_map(|known| match (known.standing, known.state) {
-            (Standing::Left, MemberState::Down(since)) => Some((since, known.name.id)),
+        self.known.values().filter_map(|known| match (known.listing_reason, known.state) {
+            (ListingReason::Left, MemberState::Down(since)) => Some((since, known.name.id)),
             _ => None,
         })
     }
@@ -356,7 +363,7 @@ impl Membership {
         left.compact_sort_by_key(|(since, _)| *since);
         left.truncate(left.len().saturating_sub(LEFT_LISTED_MAX));
         for (_, id) in left.into_iter().filter(|(since, _)| LEFT_LISTED_FOR <= now.since(*since)) {
-            self.known.entry(id).and_modify(|known| known.standing = Standing::Retired);
+            self.known.entry(id).and_modify(|known| known.listing_reason = ListingReason::Retired);
             self.changes += 1;
         }
     }
@@ -366,7 +373,7 @@ impl Membership {
         let is_grace = now.since(self.born) < SEED_GRACE;
         let is_taken = |address| records.iter().any(|record| record.id().address == address);
         self.withdraw_seeds(now, is_taken);
-        for known in self.known.values_mut().filter(|known| known.standing != Standing::Member) {
+        for known in self.known.values_mut().filter(|known| known.listing_reason != ListingReason::Member) {
             if known.state == MemberState::Alive && (!is_grace || is_taken(known.name.address)) {
                 known.state = MemberState::Down(now);
                 self.changes += 1;

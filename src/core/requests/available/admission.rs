@@ -3,7 +3,7 @@
 //! Invariant: a write is refused only before it is stored. A replica that then cannot take it becomes incomplete.
 
 use crate::cluster::{HolderInfo, Turn};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::time::Duration;
 
 /// A replica that had no memory is not offered new keys for this long.
@@ -25,7 +25,7 @@ pub(super) enum Verdict {
     RefuseAll,
 }
 
-impl Shared {
+impl RequestContext {
     /// The verdict for a write that goes to this node and to `others`.
     #[inline]
     pub(super) fn admission(&self, turn: &Turn<'_>, others: impl IntoIterator<Item = u16>) -> Verdict {

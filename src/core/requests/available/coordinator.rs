@@ -38,7 +38,7 @@ use crate::ids::RequestKey;
 use crate::metrics::Metric;
 use crate::replica::state::Candidacy;
 use crate::requests::op::{Change, Client, Op};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Waiters;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Pending;
@@ -54,7 +54,7 @@ use write_op::WriteOp;
 /// Orders writes.
 #[derive(Debug)]
 pub struct Coordinator {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<RequestContext>,
     pub(super) reply_cache: Arc<ReplyCache>,
     pub(super) waiters: Arc<Waiters<Waiter>>,
     pub(super) holder: Arc<Holder>,

@@ -9,7 +9,7 @@ use crate::cluster::Turn;
 use crate::ids::{Form, Version};
 use crate::peer::Write;
 use crate::requests::op::{Change, is_conditional};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::evaluate::{Decision, ItemInputs, evaluate};
 use crate::requests::shared::store::{Decided, Stored, Update, Versioning};
 use crate::storage::siblings::{CausalContext, Dot};
@@ -38,11 +38,11 @@ pub(super) enum Executed {
     InvalidContext,
     /// The change needs a value that is only on disk.
     Cold(ColdValue),
-    /// The turn [has expired](Shared::has_expired), and nothing was stored.
+    /// The turn [has expired](RequestContext::has_expired), and nothing was stored.
     Expired,
 }
 
-impl Shared {
+impl RequestContext {
     /// Executes a change. `write` starts as its [`Update::plain_write`] and ends as what was stored, with any new value in
     /// `scratch`.
     ///

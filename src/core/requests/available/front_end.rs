@@ -33,8 +33,8 @@ use crate::metrics::Metric;
 use crate::requests::op::{Action, Change, Op};
 use crate::requests::shared::batch::Batch;
 use crate::requests::shared::cold::Waiters;
-use crate::requests::shared::pending::{Next, Pending};
-use crate::requests::shared::{Shared, placement_queries};
+use crate::requests::shared::pending::{Disposition, Pending};
+use crate::requests::shared::{RequestContext, placement_queries};
 use crate::time::{Duration, Instant};
 use fast_path::FastWrite;
 use read_group::ReadGroups;
@@ -47,7 +47,7 @@ use violet_client::wire::item::NOT_ACTIVATED;
 /// Handles client requests.
 #[derive(Debug)]
 pub struct FrontEnd {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<RequestContext>,
     pub(super) reply_cache: Arc<ReplyCache>,
     pub(super) waiters: Arc<Waiters<Waiter>>,
     pub(super) holder: Arc<Holder>,
@@ -210,7 +210,7 @@ impl FrontEnd {
         self.shared.expire_batches(turn);
         self.flushes.each_due(now, |token| self.on_flush_timeout(turn, token));
         self.fast_path.each_due(now, |token| {
-            self.fast_path.update(token, |_| (Next::Remove, ()));
+            self.fast_path.update(token, |_| (Disposition::Remove, ()));
         });
     }
 

@@ -19,7 +19,7 @@ use crate::metrics::Metric;
 use crate::peer::notice::Notice;
 use crate::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
 use crate::replica::handoff_acks::HandoffAck;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::{NotParked, Sender, Waiters};
 use crate::requests::shared::progress::Progress;
 use crate::time::Instant;
@@ -30,7 +30,7 @@ use violet_client::wire::session::SessionId;
 /// Stores and serves this node's share of the data.
 #[derive(Debug)]
 pub struct Holder {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<RequestContext>,
     pub(super) reply_cache: Arc<ReplyCache>,
     pub(super) waiters: Arc<Waiters<Waiter>>,
     /// The earliest deadline of a queued read acknowledgement, in nanoseconds.
@@ -41,7 +41,7 @@ pub struct Holder {
 impl Holder {
     /// Creates the role.
     #[must_use]
-    pub fn new(shared: Arc<Shared>, reply_cache: ReplyCache, partitions: usize, seed: u64) -> Self {
+    pub fn new(shared: Arc<RequestContext>, reply_cache: ReplyCache, partitions: usize, seed: u64) -> Self {
         let waiters = Arc::new(Waiters::new(&shared, seed));
         Self {
             shared,
@@ -62,9 +62,11 @@ impl Holder {
         write: &Write<'_>,
     ) -> bool {
         // The engine refuses a merge with an unreadable value, and the write then replaces it.
-        self.shared.replica.cold(Shared::partition_of(turn, &write.key), &write.key).is_some_and(|cold| {
-            self.waiters.park_frame(turn, sender, message, &write.key, cold) != Err(NotParked::Unreadable)
-        })
+        self.shared.replica.cold(RequestContext::partition_of(turn, &write.key), &write.key).is_some_and(
+            |cold| {
+                self.waiters.park_frame(turn, sender, message, &write.key, cold) != Err(NotParked::Unreadable)
+            },
+        )
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
@@ -99,7 +101,7 @@ impl Holder {
         replaces: bool,
         only_if_present: bool,
     ) -> Option<(WriteOutcome, bool)> {
-        let partition = Shared::partition_of(turn, &write.key);
+        let partition = RequestContext::partition_of(turn, &write.key);
         // An orphaned partition may have values that this node never saw, so always store the tombstone.
         let only_if_present = only_if_present && !self.shared.states.is_orphan(partition);
         self.shared.clock.observe(write.version.time);
@@ -161,7 +163,7 @@ impl Holder {
         write: &Write<'_>,
         tombstone: Option<Version>,
     ) {
-        let partition = Shared::partition_of(turn, &write.key);
+        let partition = RequestContext::partition_of(turn, &write.key);
         self.shared.replica.undo(partition, &write.key, write.version, write.request, tombstone);
         turn.outbox.count(Metric::WritesUndone);
         self.reply_cache.forget(write.request);
@@ -174,7 +176,7 @@ impl Holder {
         if self.sheds(turn, write) {
             return;
         }
-        let partition = Shared::partition_of(turn, &write.key);
+        let partition = RequestContext::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
         let write = &Write { version: self.version_of(turn, write), ..*write };
         let Some(outcome) = self.replace(turn, partition, write) else { return };

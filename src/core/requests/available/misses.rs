@@ -6,9 +6,9 @@ use crate::cluster::Turn;
 use crate::config::{ReadRule, WriteRule};
 use crate::peer::BUNDLES_SINCE;
 use crate::replica::state::ReplicaState;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 
-impl Shared {
+impl RequestContext {
     /// Whether a key that this node may read, and has just not found, does not exist.
     #[inline(never)]
     pub(crate) fn proves_miss(&self, turn: &Turn<'_>, partition: u16) -> bool {

@@ -5,7 +5,7 @@
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::requests::op::Op;
-use crate::requests::shared::{PerRequest, Shared};
+use crate::requests::shared::{PerRequest, RequestContext};
 use violet_client::Key;
 
 /// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
@@ -17,7 +17,7 @@ pub(super) fn is_replica(turn: &Turn<'_>, partition: u16) -> bool {
     turn.view.replicas_of(partition).iter().any(|replica| *replica == turn.view.me())
 }
 
-impl Shared {
+impl RequestContext {
     /// Offers each operation to `try_start`. Returns a bit for each one that was declined, and must take the single-request path.
     #[inline(always)]
     pub(super) fn start_in_stages(

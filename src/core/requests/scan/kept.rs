@@ -9,7 +9,7 @@ use super::plan::Surveys;
 use crate::cluster::Turn;
 use crate::ids::Token;
 use crate::peer::KEPT_SURVEYS_SINCE;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::time::{Duration, Instant};
 use std::ops::Range;
 
@@ -74,6 +74,6 @@ impl Scanner<'_> {
     }
 
     pub(super) fn take_survey(&self, token: Token) -> Option<Surveyed> {
-        self.scans.kept.update(token, |_| (Next::Remove, ()))?.1
+        self.scans.kept.update(token, |_| (Disposition::Remove, ()))?.1
     }
 }

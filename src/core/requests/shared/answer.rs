@@ -2,7 +2,7 @@
 //!
 //! Invariant: each call that ends a request counts it in the loss ledger exactly once.
 
-use super::Shared;
+use super::RequestContext;
 use super::commit::Evidence;
 use crate::cluster::Turn;
 use crate::ids::OwnAddress;
@@ -18,7 +18,7 @@ const OVERLOAD_WAIT_MS: i32 = 100;
 /// Tells a connection or a completion check that a request's session has retired it. No client sees this code.
 pub(crate) const RETIRED: Status = Status::Other(0x7b);
 
-impl Shared {
+impl RequestContext {
     /// Replies with a status.
     pub fn answer_status(&self, turn: &mut Turn<'_>, client: &Client, status: Status) {
         let response = Response::of_status(client.id, status);

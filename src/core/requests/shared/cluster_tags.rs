@@ -2,7 +2,7 @@
 //!
 //! Invariant: a tagged request runs only in the cluster that issued its tag, or in one that this cluster has merged into.
 
-use super::Shared;
+use super::RequestContext;
 use crate::cluster::{ClusterView, MemberState};
 use crate::peer::CLUSTER_TAGS_SINCE;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -33,7 +33,7 @@ impl ClusterTags {
     }
 }
 
-impl Shared {
+impl RequestContext {
     /// The tag for clients; `None` while a live member is known to be too old to accept it.
     pub(super) fn offered_tag(&self, view: &ClusterView) -> Option<ClusterTag> {
         let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);

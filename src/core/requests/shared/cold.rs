@@ -5,8 +5,8 @@
 //!
 //! Invariant: a cold or unreadable value is never taken for a missing one.
 
-use super::Shared;
-use super::pending::{Next, Pending};
+use super::RequestContext;
+use super::pending::{Disposition, Pending};
 use crate::cluster::Turn;
 use crate::ids::{MemberId, Token};
 use crate::outbox::ColdRead;
@@ -65,7 +65,7 @@ pub(crate) enum NotParked {
 }
 
 impl<W: From<ParkedFrame>> Waiters<W> {
-    pub(crate) fn new(shared: &Shared, seed: u64) -> Self {
+    pub(crate) fn new(shared: &RequestContext, seed: u64) -> Self {
         let table = Pending::new(WAITERS_MAX.min(shared.settings.pending_max), seed);
         Self { replica: Arc::clone(&shared.replica), table }
     }
@@ -108,7 +108,7 @@ impl<W: From<ParkedFrame>> Waiters<W> {
 
     /// Removes a waiter.
     pub(crate) fn unpark(&self, token: Token) -> Option<Parked<W>> {
-        self.table.update(token, |_| (Next::Remove, ()))?.1
+        self.table.update(token, |_| (Disposition::Remove, ()))?.1
     }
 
     /// Removes a waiter that has timed out.

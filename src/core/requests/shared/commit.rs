@@ -1,12 +1,13 @@
 //! The commit point: the one function that decides whether a mutation may be acknowledged.
 //!
 //! Three roles acknowledge writes: the coordinator, the tail of a chain, and the front end of a witnessed write. Each
-//! presents its [`Evidence`] to [`Shared::commit`] and gets a [`Committed`] token, which no other code can construct.
+//! presents its [`Evidence`] to [`RequestContext::commit`] and gets a [`Committed`] token, which no other code can construct.
 //!
-//! Invariant: "success", "no such key" and "conflict" reach the client of a mutation only through [`Shared::acknowledge`] or
-//! [`Shared::acknowledge_into`], which consume a token. All other reply functions assert this.
+//! Invariant: "success", "no such key" and "conflict" reach the client of a mutation only through
+//! [`RequestContext::acknowledge`] or [`RequestContext::acknowledge_into`], which consume a token. All other reply
+//! functions assert this.
 
-use super::Shared;
+use super::RequestContext;
 use super::batch::places_in;
 use super::replies::Replies;
 use super::targets::{GroupTarget, Target, TargetState};
@@ -89,7 +90,7 @@ fn assert_no_acknowledgement(client: &Client, response: &Response<'_>) {
     assert!(!(client.mutates && is_acknowledgement(response.status)), "a mutation bypasses the commit point");
 }
 
-impl Shared {
+impl RequestContext {
     /// Issues the token if the evidence satisfies the write rule. In sync mode the handler's replies then wait for an fsync.
     #[inline]
     pub(crate) fn commit(&self, turn: &Turn<'_>, evidence: Evidence<'_>) -> Option<Committed> {

@@ -8,7 +8,7 @@
 //!
 //! Invariant: in buffered mode each function here is one untaken branch.
 
-use super::Shared;
+use super::RequestContext;
 use super::commit::Evidence;
 use crate::cluster::Turn;
 use crate::peer::{CompletionRecord, Message};
@@ -17,7 +17,7 @@ use violet_client::{Key, Status};
 /// Stands for the end of the log when the handler returns.
 const WHOLE_LOG: u64 = u64::MAX;
 
-impl Shared {
+impl RequestContext {
     /// Whether acknowledgements wait for an fsync. Chains and witnesses, which do not, are off then.
     #[inline]
     pub(crate) fn is_sync(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use super::batch::places_in;
 use super::targets::GroupTarget;
-use super::{PerRequest, Shared};
+use super::{PerRequest, RequestContext};
 use crate::cluster::Turn;
 use crate::peer::Message;
 use smallvec::SmallVec;
@@ -106,7 +106,7 @@ impl Scatter {
     /// Sends each member its entries.
     pub(crate) fn send<'a>(
         &'a self,
-        shared: &Shared,
+        shared: &RequestContext,
         turn: &mut Turn<'_>,
         message_of: impl Fn(&'a [u8]) -> Message<'a>,
     ) {
@@ -127,7 +127,7 @@ impl Scatter {
     }
 }
 
-impl Shared {
+impl RequestContext {
     /// Like [`Self::send`], for [a list of entries](crate::cluster::link::Link::send_list).
     pub(crate) fn send_list<'a>(
         &self,

@@ -1,12 +1,12 @@
 //! What the request path knows of the cluster's founding. The controller decides it; see "Founding" in docs/internals/items.md.
 
-use super::Shared;
+use super::RequestContext;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 /// Whether the cluster was founded with items (record format 2), and what follows for this process.
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
-    /// See [`Shared::is_founded_with_items`].
+    /// See [`RequestContext::is_founded_with_items`].
     pub(crate) is_with_items: AtomicBool,
     /// Item commands are allowed before record format 2 is activated.
     pub(crate) offers_items: AtomicBool,
@@ -14,7 +14,7 @@ pub(crate) struct Founding {
     pub(crate) presumes_items: AtomicBool,
 }
 
-impl Shared {
+impl RequestContext {
     /// Whether this release or a later one founded the cluster, without `format=1`. An activation does not change that, but a merge
     /// with an older cluster does.
     #[must_use]

@@ -1,6 +1,6 @@
 //! The activation of record format 2, and the replies to item commands.
 
-use super::Shared;
+use super::RequestContext;
 use crate::cluster::ClusterView;
 use crate::peer::{ITEMS_SINCE, LEASES_SINCE};
 use crate::replica::eviction::ACTIVATED;
@@ -27,7 +27,7 @@ impl From<Status> for Outcome<'_> {
     }
 }
 
-impl Shared {
+impl RequestContext {
     /// Whether item commands are allowed.
     #[must_use]
     #[inline]
@@ -42,7 +42,7 @@ impl Shared {
         self.replica.eviction.floor() != 0 || self.settings.starts_with_items
     }
 
-    /// [`Shared::has_items`], after an activation if the settings ask for one.
+    /// [`RequestContext::has_items`], after an activation if the settings ask for one.
     pub fn accepts_items(&self, view: &ClusterView) -> bool {
         self.is_activated()
             || (self.settings.activates

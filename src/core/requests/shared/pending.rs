@@ -54,7 +54,7 @@ struct Shard<Op> {
 
 /// What happens to an operation after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum Disposition {
     /// Keep it, with the same deadline.
     Keep,
     /// Keep it, with a new deadline.
@@ -184,25 +184,25 @@ impl<Op> Pending<Op> {
     pub fn update<R>(
         &self,
         token: Token,
-        change: impl FnOnce(&mut Op) -> (Next, R),
+        change: impl FnOnce(&mut Op) -> (Disposition, R),
     ) -> Option<(R, Option<Op>)> {
         let mut shard = self.shard(token).lock();
         let entry = shard.entries.get_mut(&token)?;
         let (next, result) = change(&mut entry.op);
         let old_deadline = entry.deadline;
         let removed = match next {
-            Next::Keep => return Some((result, None)),
-            Next::WakeAt(deadline) => {
+            Disposition::Keep => return Some((result, None)),
+            Disposition::WakeAt(deadline) => {
                 entry.deadline = deadline;
                 None
             }
-            Next::Remove => {
+            Disposition::Remove => {
                 self.table().counts.len.fetch_sub(1, Ordering::Relaxed);
                 shard.entries.remove(&token).map(|entry| entry.op)
             }
         };
         shard.deadlines.remove(&(old_deadline, token));
-        if let Next::WakeAt(deadline) = next {
+        if let Disposition::WakeAt(deadline) = next {
             shard.deadlines.insert((deadline, token));
         }
         self.note_earliest(token, &shard);
@@ -304,13 +304,13 @@ mod tests {
         pending.insert(b, at(10), 'b');
         assert!(pending.is_full());
         assert_eq!((pending.earliest(), pending.due(at(9)), pending.due(at(25))), (at(10), None, Some(b)));
-        assert_eq!(pending.update(b, |_| (Next::Remove, ())), Some(((), Some('b'))));
-        assert_eq!(pending.update(b, |_| (Next::Remove, ())), None);
+        assert_eq!(pending.update(b, |_| (Disposition::Remove, ())), Some(((), Some('b'))));
+        assert_eq!(pending.update(b, |_| (Disposition::Remove, ())), None);
         assert_eq!((pending.due(at(25)), pending.len()), (Some(a), 1));
-        let swap = |op: &mut char| (Next::WakeAt(at(30)), std::mem::replace(op, 'x'));
+        let swap = |op: &mut char| (Disposition::WakeAt(at(30)), std::mem::replace(op, 'x'));
         assert_eq!(pending.update(a, swap), Some(('a', None)));
         assert_eq!((pending.due(at(29)), pending.due(at(30))), (None, Some(a)));
-        assert_eq!(pending.update(a, |_| (Next::Remove, ())), Some(((), Some('x'))));
+        assert_eq!(pending.update(a, |_| (Disposition::Remove, ())), Some(((), Some('x'))));
         assert_eq!((pending.earliest(), pending.is_empty()), (Instant::FAR, true));
         (0..40).for_each(|number| pending.insert(pending.token(), at(50 - number), number as u8 as char));
         let drained: String = pending.drain().into_iter().collect();
@@ -323,7 +323,8 @@ mod tests {
         let pending = Pending::new(2 * DUE_MAX, 1);
         (0..DUE_MAX + 5).for_each(|_| pending.insert(pending.token(), Instant::ZERO, ()));
         for left in [(5, Instant::ZERO), (0, Instant::FAR)] {
-            pending.each_due(Instant::ZERO, |token| _ = pending.update(token, |()| (Next::Remove, ())));
+            pending
+                .each_due(Instant::ZERO, |token| _ = pending.update(token, |()| (Disposition::Remove, ())));
             assert_eq!((pending.len(), pending.earliest()), left);
         }
     }

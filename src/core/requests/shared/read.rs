@@ -2,7 +2,7 @@
 //!
 //! Invariant: with `durability=sync`, the handler's replies wait for the last change of every key that it has read.
 
-use super::Shared;
+use super::RequestContext;
 use super::evaluate::token_of_version;
 use super::items::encoded;
 use crate::cluster::Turn;
@@ -77,7 +77,7 @@ impl<'a> Lookup<'a> {
     }
 }
 
-impl Shared {
+impl RequestContext {
     /// Looks a key up. The value is copied into `bytes`.
     #[inline(always)]
     pub(crate) fn read<'a>(

@@ -1,10 +1,10 @@
-//! Applies a client's change to the local copy: [`Shared::decide`] evaluates it, and [`Shared::store`] versions and stores
-//! the result.
+//! Applies a client's change to the local copy: [`RequestContext::decide`] evaluates it, and [`RequestContext::store`]
+//! versions and stores the result.
 //!
 //! Invariant: checking the current record, assigning the version, validating the turn and storing the write are one atomic
 //! engine call. See "Stalled threads" in docs/internals/replication.md.
 
-use super::Shared;
+use super::RequestContext;
 use super::evaluate::{Decision, ItemInputs, evaluate, needs_value};
 use crate::cluster::Turn;
 use crate::ids::{Form, RequestKey, Version};
@@ -46,7 +46,7 @@ pub(crate) enum Versioning {
     Given(Version),
 }
 
-/// The result of [`Shared::store`].
+/// The result of [`RequestContext::store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stored {
     Applied,
@@ -78,7 +78,7 @@ impl<'a> Update<'a> {
     }
 }
 
-impl Shared {
+impl RequestContext {
     /// Reads as much of the record as a change needs, and evaluates it. A new item is appended to `out`.
     #[inline]
     pub(crate) fn decide(

@@ -21,7 +21,7 @@ use crate::events::Level;
 use crate::log::{Entry, Outcome};
 use crate::metrics::Metric;
 use crate::peer::bulk::FRAME_BYTES_MAX;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::time::{Duration, Instant};
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ const OWN_RESERVE_SHARE: usize = 32;
 /// Stores and serves the segments of other masters.
 #[derive(Debug)]
 pub struct BackupNode {
-    shared: Arc<Shared>,
+    shared: Arc<RequestContext>,
     me: Id,
     space: Arc<Space>,
     ramcloud: Option<Arc<RamCloud>>,

@@ -32,7 +32,7 @@ use super::space::Space;
 use super::wakeups::Wakeups;
 use crate::backup::message::Response;
 use crate::cluster::Turn;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use asks::{Answer, Ask, Asks, Purpose, TICKET_BIT};
@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 /// The controller's state.
 #[derive(Debug, Default)]
-struct Control {
+struct ControllerState {
     /// Whether the data of an ended log is still being freed.
     is_resetting: bool,
     asks: Asks,
@@ -57,7 +57,7 @@ struct Control {
 /// Cleans and repairs this node's log, and recovers dead ones. Only the controller calls it.
 #[derive(Debug)]
 pub struct LogController {
-    shared: Arc<Shared>,
+    shared: Arc<RequestContext>,
     me: Id,
     slots: Arc<Slots>,
     space: Arc<Space>,
@@ -71,7 +71,7 @@ pub struct LogController {
     consensus: Arc<Consensus>,
     master: Arc<LogMaster>,
     backup: Arc<BackupNode>,
-    control: Mutex<Control>,
+    controller: Mutex<ControllerState>,
 }
 
 impl LogController {
@@ -102,7 +102,7 @@ impl LogController {
             consensus: Arc::clone(consensus),
             master: Arc::clone(master),
             backup: Arc::clone(backup),
-            control: Mutex::default(),
+            controller: Mutex::default(),
         }
     }
 
@@ -115,51 +115,52 @@ impl LogController {
         abandon_copies: impl FnOnce(),
     ) -> bool {
         const REVIEW_EVERY: Duration = Duration::from_millis(50);
-        let control = &mut *self.control.lock();
+        let controller = &mut *self.controller.lock();
         if cloud.master.lock().take_reset() {
-            self.reset_data(turn, control, abandon_copies);
+            self.reset_data(turn, controller, abandon_copies);
         }
-        control.is_resetting = control.is_resetting && self.continue_reset(cloud);
-        if control.upkeep.is_none() && !control.is_resetting {
-            control.upkeep = self.begin_log(turn, cloud);
+        controller.is_resetting = controller.is_resetting && self.continue_reset(cloud);
+        if controller.upkeep.is_none() && !controller.is_resetting {
+            controller.upkeep = self.begin_log(turn, cloud);
         }
         // A request to a member that has failed may take long to time out.
         let has_failed = |id: Id, ask: &Ask| {
             !chains.is_active(id) && (ask.was_active || !self.consensus.can_read_from(turn, chains, id))
         };
-        let failed: Vec<_> = control
+        let failed: Vec<_> = controller
             .asks
             .open
             .iter()
             .filter(|(id, ask)| has_failed(**id, ask))
             .map(|(_, ask)| ask.ticket)
             .collect();
-        failed.into_iter().for_each(|ticket| self.take_answer(turn, cloud, control, ticket, None));
-        let is_due = control.reviewed.0 != chains.epoch || REVIEW_EVERY <= turn.now.since(control.reviewed.1);
+        failed.into_iter().for_each(|ticket| self.take_answer(turn, cloud, controller, ticket, None));
+        let is_due =
+            controller.reviewed.0 != chains.epoch || REVIEW_EVERY <= turn.now.since(controller.reviewed.1);
         if is_due {
-            control.reviewed = (chains.epoch, turn.now);
-            self.review_recovery(turn, cloud, control, chains);
-            self.exchange_space_reports(turn, cloud, &mut control.space, chains);
-            self.backup.report_damage(turn, cloud, &mut control.damage_told_at);
+            controller.reviewed = (chains.epoch, turn.now);
+            self.review_recovery(turn, cloud, controller, chains);
+            self.exchange_space_reports(turn, cloud, &mut controller.space, chains);
+            self.backup.report_damage(turn, cloud, &mut controller.damage_told_at);
         }
-        control.recovery.replay.iter_mut().for_each(|replay| self.apply_fetched(turn, cloud, replay));
-        let is_busy = self.continue_backups(turn, cloud, control, chains);
+        controller.recovery.replay.iter_mut().for_each(|replay| self.apply_fetched(turn, cloud, replay));
+        let is_busy = self.continue_backups(turn, cloud, controller, chains);
         if is_due {
-            self.publish_report(turn, cloud, control, chains);
+            self.publish_report(turn, cloud, controller, chains);
         }
         // The register's changes do not wake the controller, so it polls when one is likely.
-        is_busy || control.is_resetting || self.space.is_anyone_overdue()
+        is_busy || controller.is_resetting || self.space.is_anyone_overdue()
     }
 
     fn continue_backups(
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
-        control: &mut Control,
+        controller: &mut ControllerState,
         chains: &Chains,
     ) -> bool {
-        let is_recovering = self.continue_recovery(turn, cloud, control, chains);
-        let is_busy = self.continue_upkeep(turn, cloud, control, chains);
+        let is_recovering = self.continue_recovery(turn, cloud, controller, chains);
+        let is_busy = self.continue_upkeep(turn, cloud, controller, chains);
         self.master.pump(turn, cloud);
         is_recovering || is_busy
     }
@@ -171,9 +172,9 @@ impl LogController {
         else {
             return false;
         };
-        let control = &mut *self.control.lock();
-        self.take_answer(turn, cloud, control, ticket, response.and_then(Response::decode));
-        self.continue_backups(turn, cloud, control, &chains);
+        let controller = &mut *self.controller.lock();
+        self.take_answer(turn, cloud, controller, ticket, response.and_then(Response::decode));
+        self.continue_backups(turn, cloud, controller, &chains);
         true
     }
 
@@ -181,22 +182,22 @@ impl LogController {
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
-        control: &mut Control,
+        controller: &mut ControllerState,
         ticket: u64,
         answer: Answer<'_>,
     ) {
         let Some((from, Ask { purpose, .. })) =
-            control.asks.open.extract_if(|_, ask| ask.ticket == ticket).next()
+            controller.asks.open.extract_if(|_, ask| ask.ticket == ticket).next()
         else {
             return;
         };
         match purpose {
-            Purpose::Upkeep => control
+            Purpose::Upkeep => controller
                 .upkeep
                 .iter_mut()
                 .for_each(|it| it.copies.on_answer(turn, cloud, ticket, answer.clone())),
-            Purpose::Inventory(log) => control.recovery.on_inventory(turn.now, (log, from), answer),
-            Purpose::Replay => control.recovery.on_entries(turn.now, (ticket, from), answer),
+            Purpose::Inventory(log) => controller.recovery.on_inventory(turn.now, (log, from), answer),
+            Purpose::Replay => controller.recovery.on_entries(turn.now, (ticket, from), answer),
         }
     }
 }

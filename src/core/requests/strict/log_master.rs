@@ -4,7 +4,7 @@ use super::bundles::Outbound;
 use super::chains::{Chains, Id};
 use super::handles::Handles;
 use super::logs::Anchor;
-use super::message::{Body, Control, Request};
+use super::message::{Body, ControlMessage, Request};
 use super::published::Published;
 use super::ramcloud::backlog::Admission;
 use super::ramcloud::master::Master;
@@ -23,7 +23,7 @@ use crate::metrics::Metric;
 use crate::metrics::times::Timer;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::deadline::Deadline;
-use crate::requests::shared::{self, Shared};
+use crate::requests::shared::{self, RequestContext};
 use crate::time::{Duration, Instant};
 use std::sync::Arc;
 use violet_client::{Response, Value};
@@ -36,7 +36,7 @@ const ROUND_POLL_EVERY: Duration = Duration::from_micros(500);
 /// Replicates this node's log in rounds, and releases the replies that wait for them.
 #[derive(Debug)]
 pub struct LogMaster {
-    shared: Arc<Shared>,
+    shared: Arc<RequestContext>,
     me: Id,
     due: Arc<Deadline>,
     ramcloud: Option<Arc<RamCloud>>,
@@ -139,7 +139,7 @@ impl LogMaster {
         let anchor = replicator.wanted_anchor().filter(is_due).map(|(segment, backups)| {
             turn.outbox.count_many(Metric::LogAnchors, (segment != anchored.0).into());
             *anchored = (segment, now);
-            Control::Anchor(replicator.id, Anchor { segment, backups })
+            ControlMessage::Anchor(replicator.id, Anchor { segment, backups })
         });
         drop(guard);
         committed.into_iter().for_each(|batch| self.send_replies(turn, batch));

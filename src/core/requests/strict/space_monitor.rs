@@ -10,7 +10,7 @@ use super::space::Space;
 use super::wakeups::Wakeups;
 use crate::log::Entry;
 use crate::peer::Write;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ const FREED_BYTES_MIN: usize = 64 << 10;
 /// Decides whether this node is short of memory or disk.
 #[derive(Debug)]
 pub struct SpaceMonitor {
-    shared: Arc<Shared>,
+    shared: Arc<RequestContext>,
     space: Arc<Space>,
     pacing: Arc<Pacing>,
     ramcloud: Option<Arc<RamCloud>>,

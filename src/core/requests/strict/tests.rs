@@ -3,7 +3,7 @@
 use super::chains::{Chains, Change, Founding, Id, Process, Proposal, Update};
 use super::detector::{Detector, Heartbeat};
 use super::leader::{choose_voters, review_members};
-use super::message::{Body, Command, Control, Effect, Request, Write};
+use super::message::{Body, Command, ControlMessage, Effect, Request, Write};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step};
 use crate::ids::{MemberId, OwnAddress, Version};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
@@ -264,15 +264,15 @@ fn encodings_are_stable() {
         request(Command::Mutate(8, Some(value))),
         Body::Write { partition: 1, epoch: 9, sequence: 2, write: &write },
         Body::Fetched(key, version, value),
-        Body::Control(Control::Heartbeat(Heartbeat {
+        Body::Control(ControlMessage::Heartbeat(Heartbeat {
             process: process(1),
             suspects: vec![2],
             leader: Some(3),
             ..Heartbeat::default()
         })),
-        Body::Control(Control::Decided(0, founding(1, 6))),
-        Body::Control(Control::Offer(4, vec![(1, 2, 3)])),
-        Body::Control(Control::Ask(9, accept.clone())),
+        Body::Control(ControlMessage::Decided(0, founding(1, 6))),
+        Body::Control(ControlMessage::Offer(4, vec![(1, 2, 3)])),
+        Body::Control(ControlMessage::Ask(9, accept.clone())),
     ];
     let mut all = Vec::new();
     for body in bodies {

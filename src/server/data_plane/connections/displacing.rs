@@ -4,7 +4,7 @@
 use super::{Connections, Entry, held_bytes};
 use crate::data_plane::client_socket::ClientSocket;
 use crate::memcached::Connection;
-use crate::net::acceptor::unproven::{self, Arrival, Standing};
+use crate::net::acceptor::unproven::{self, Arrival, SourcePriority};
 use crate::net::acceptor::{DISPLACED, Shortage};
 use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
@@ -72,7 +72,7 @@ impl Connections {
             if !connection.is_admitted() {
                 unproven.push((
                     (entry, source),
-                    Arrival::new(Standing::of(&self.node, source.ip()), source.ip(), since),
+                    Arrival::new(SourcePriority::of(&self.node, source.ip()), source.ip(), since),
                 ));
             } else if (connection.is_idle() && !entry.is_readable.load(SeqCst))
                 || self.is_stalled(now, entry, connection)

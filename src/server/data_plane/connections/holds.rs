@@ -62,7 +62,9 @@ impl Connections {
         };
         if entry.held_until.swap(until.as_nanos(), Relaxed) != until.as_nanos() {
             self.holds.push(until.as_nanos(), entry);
-            self.shared.get().inspect(|shared| shared.wake_for(|| until - DEADLINE_SLACK));
+            self.thread_signals
+                .get()
+                .inspect(|thread_signals| thread_signals.wake_for(|| until - DEADLINE_SLACK));
         }
         0
     }

@@ -35,7 +35,7 @@ impl<P: DataPlane> Listener<P> {
             std::mem::swap(&mut self.batch, &mut self.clients);
         }
         if self.policy.workers_fetch() {
-            self.shared.allow_fetching(began_at);
+            self.thread_signals.allow_fetching(began_at);
         }
         self.dispatch(lane);
         // One flush for both lanes lets responses to a member share a bundle with new writes.

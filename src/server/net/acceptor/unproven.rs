@@ -1,7 +1,7 @@
 //! The connections that have yet to complete their handshake or login, and which of them to close when room is short.
 //!
-//! Invariant: the connection that is closed has the lowest [`Standing`], and is the oldest of the source that has the most. So one
-//! host's idle connections displace each other rather than the handshakes of other hosts.
+//! Invariant: the connection that is closed has the lowest [`SourcePriority`], and is the oldest of the source that has the
+//! most. So one host's idle connections displace each other rather than the handshakes of other hosts.
 
 use crate::node::Node;
 use crate::time::Instant;
@@ -26,14 +26,14 @@ pub(crate) struct Pending {
 /// Where a connection comes from, and when it was accepted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrival {
-    standing: Standing,
+    priority: SourcePriority,
     source: IpAddr,
     pub(crate) since: Instant,
 }
 
 /// The priority of an unauthenticated connection by its source address, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
+pub(crate) enum SourcePriority {
     /// It is outside `allow-clients`.
     Stranger,
     Client,
@@ -41,7 +41,7 @@ pub(crate) enum Standing {
     Member,
 }
 
-impl Standing {
+impl SourcePriority {
     pub(crate) fn of(node: &Node, source: IpAddr) -> Self {
         if node.view().members().iter().any(|member| member.address.ip() == source) {
             Self::Member
@@ -54,15 +54,15 @@ impl Standing {
 }
 
 impl Arrival {
-    pub(crate) fn new(standing: Standing, from: IpAddr, since: Instant) -> Self {
-        Self { standing, source: source_of(from), since }
+    pub(crate) fn new(priority: SourcePriority, from: IpAddr, since: Instant) -> Self {
+        Self { priority, source: source_of(from), since }
     }
 }
 
 impl Pending {
     /// Adds or updates a connection. Returns one to close, if too many are large.
     pub(crate) fn insert(&mut self, id: u64, from: IpAddr, since: Instant, held_bytes: usize) -> Option<u64> {
-        let arrival = Arrival::new(Standing::Client, from, since);
+        let arrival = Arrival::new(SourcePriority::Client, from, since);
         self.all.insert(id, arrival);
         if SMALL_BYTES_MAX < held_bytes {
             self.large.insert(id, arrival);
@@ -82,12 +82,12 @@ impl Pending {
     }
 }
 
-/// Chooses the connection to close: by lowest standing, then the source with the most connections, then age.
+/// Chooses the connection to close: by lowest priority, then the source with the most connections, then age.
 pub(crate) fn choose<'a, Id>(arrivals: impl Iterator<Item = (Id, &'a Arrival)> + Clone) -> Option<Id> {
     let (candidates, mut counts) = (arrivals.take(CANDIDATES_MAX), BTreeMap::<IpAddr, usize>::new());
     candidates.clone().for_each(|(_, arrival)| *counts.entry(arrival.source).or_default() += 1);
     candidates
-        .min_by_key(|(_, it)| (it.standing, std::cmp::Reverse(counts[&it.source]), it.since))
+        .min_by_key(|(_, it)| (it.priority, std::cmp::Reverse(counts[&it.source]), it.since))
         .map(|(id, _)| id)
 }
 
@@ -114,11 +114,15 @@ mod tests {
 
     #[test]
     fn a_stranger_goes_before_a_client_and_a_client_before_a_member() {
-        let arrivals =
-            [(Standing::Member, 1), (Standing::Member, 1), (Standing::Client, 2), (Standing::Stranger, 3)]
-                .map(|(standing, host)| {
-                    Arrival::new(standing, [10, 0, 0, host].into(), Instant::from_nanos(host.into()))
-                });
+        let arrivals = [
+            (SourcePriority::Member, 1),
+            (SourcePriority::Member, 1),
+            (SourcePriority::Client, 2),
+            (SourcePriority::Stranger, 3),
+        ]
+        .map(|(priority, host)| {
+            Arrival::new(priority, [10, 0, 0, host].into(), Instant::from_nanos(host.into()))
+        });
         assert_eq!(
             [4, 3, 2].map(|count| choose(arrivals[..count].iter().enumerate())),
             [Some(3), Some(2), Some(0)]

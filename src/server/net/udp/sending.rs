@@ -33,7 +33,7 @@ pub(crate) struct BatchSender {
     /// One group per entry of `headers`.
     groups: Vec<Group>,
     /// One control buffer per possible group, written only if that group needs it.
-    controls: Vec<Control>,
+    controls: Vec<CmsgBuffer>,
     own_addresses: Arc<OwnAddresses>,
     segmentation: Segmentation,
 }
@@ -77,9 +77,9 @@ struct Group {
 /// Room for control messages, aligned as the kernel expects.
 #[derive(Clone, Copy)]
 #[repr(C, align(8))]
-struct Control([u8; CONTROL_BYTES]);
+struct CmsgBuffer([u8; CONTROL_BYTES]);
 
-impl Control {
+impl CmsgBuffer {
     /// Writes a message behind the first `used` bytes and returns how many are used then.
     fn put<T>(&mut self, used: usize, (level, kind): (libc::c_int, libc::c_int), value: T) -> usize {
         let bytes = mem::size_of::<T>() as u32;
@@ -158,7 +158,7 @@ impl Group {
     fn header(
         &mut self,
         parts: *mut libc::iovec,
-        control: &mut Control,
+        control: &mut CmsgBuffer,
         own_addresses: &OwnAddresses,
     ) -> libc::mmsghdr {
         let mut header = header_of(&self.name, parts, self.datagrams);
@@ -186,7 +186,7 @@ impl BatchSender {
             parts: Vec::with_capacity(slots),
             assigned: Vec::with_capacity(slots),
             groups: Vec::with_capacity(slots),
-            controls: vec![Control([0; CONTROL_BYTES]); slots],
+            controls: vec![CmsgBuffer([0; CONTROL_BYTES]); slots],
             own_addresses,
             segmentation,
         }

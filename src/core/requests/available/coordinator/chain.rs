@@ -17,9 +17,9 @@ use crate::metrics::Metric;
 use crate::metrics::times::Timer;
 use crate::peer::{Answered, CHAINS_SINCE, Message, Write};
 use crate::requests::op::Client;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::commit::Evidence;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::targets::TargetState;
 use crate::time::Duration;
@@ -67,7 +67,7 @@ impl Coordinator {
         }
         self.add_targets(turn, op, holders);
         let [first_cost, last_cost] = [op.targets.first(), op.targets.last()]
-            .map(|target| Some(Shared::packet_cost(turn, turn.view.index_of(target?.member)?)));
+            .map(|target| Some(RequestContext::packet_cost(turn, turn.view.index_of(target?.member)?)));
         // Where neither order saves a packet, alternate to balance the load.
         if last_cost < first_cost || (last_cost == first_cost && token.is_multiple_of(2)) {
             op.targets.reverse();
@@ -124,13 +124,13 @@ impl Coordinator {
             // A paused tail may acknowledge a write that had the same token before this node restarted.
             let is_of_another = turn.now.since(op.began) < answered.held;
             if is_of_another {
-                return (Next::Keep, false);
+                return (Disposition::Keep, false);
             }
             for target in op.targets.iter_mut().filter(|target| target.hint_for.is_none()) {
                 sent_at = Some(target.sent_at);
                 target.state = TargetState::Acknowledged;
             }
-            let next = if op.is_complete() { Next::Remove } else { Next::Keep };
+            let next = if op.is_complete() { Disposition::Remove } else { Disposition::Keep };
             let is_first_ack = std::mem::replace(&mut op.ack, Ack::Sent) != Ack::Sent;
             (next, is_first_ack)
         });
@@ -144,7 +144,7 @@ impl Coordinator {
         if !is_first_ack {
             return;
         }
-        let still_there = || self.writes.update(answered.token, |op| (Next::Keep, op.clone()));
+        let still_there = || self.writes.update(answered.token, |op| (Disposition::Keep, op.clone()));
         let Some(op) = removed.or_else(|| still_there().map(|(op, _)| op)) else { return };
         if op.route == Route::FanOutAfterRetry
             && let Some(committed) = self.shared.commit(turn, Evidence::Recorded(Status::Success))
@@ -173,7 +173,7 @@ impl Coordinator {
                     (op.route, op.client) = (Route::FanOutAfterRetry, *retry.client);
                 }
             }
-            (Next::Keep, chained)
+            (Disposition::Keep, chained)
         });
         let chained = left.is_some_and(|(chained, _)| chained);
         if chained {
@@ -188,7 +188,7 @@ impl Coordinator {
             let waiting = op.targets.iter_mut().filter(|target| target.state == TargetState::Waiting);
             waiting.for_each(|target| target.sent_at = turn.now);
             let late_at = self.retry_at(turn, op);
-            (Next::WakeAt(self.schedule_resend(turn, op, late_at)), op.clone())
+            (Disposition::WakeAt(self.schedule_resend(turn, op, late_at)), op.clone())
         });
         let goes_on = |op: &WriteOp| !self.is_overtaken(turn, token, op);
         let Some((op, _)) = asked.filter(|(op, _)| goes_on(op)) else { return };

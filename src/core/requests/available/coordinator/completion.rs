@@ -27,7 +27,7 @@ use crate::requests::available::arrival::{Arrival, WaitingOp};
 use crate::requests::available::mutation::Mutation;
 use crate::requests::op::Op;
 use crate::requests::shared::answer::RETIRED;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::progress::Progress;
 use crate::sorted::CompactSort;
 use crate::time::{Duration, Instant};
@@ -155,7 +155,14 @@ impl Coordinator {
         }
         // Only a valid turn sets the timer. After a stall the check would time out at once, as if no member had a record.
         let arm = |_: &mut _| {
-            (if self.shared.has_expired(turn) { Next::Remove } else { Next::WakeAt(turn.now + patience) }, ())
+            (
+                if self.shared.has_expired(turn) {
+                    Disposition::Remove
+                } else {
+                    Disposition::WakeAt(turn.now + patience)
+                },
+                (),
+            )
         };
         if let Some(((), Some(_))) = self.completion_checks.update(token, arm) {
             self.restart_admitted(turn, arrival, turn.now);
@@ -176,7 +183,7 @@ impl Coordinator {
     ) {
         let changed = self.completion_checks.update(token, |op| {
             change(op);
-            (if op.is_over() { Next::Remove } else { Next::Keep }, ())
+            (if op.is_over() { Disposition::Remove } else { Disposition::Keep }, ())
         });
         if let Some(((), Some(op))) = changed {
             self.run_checked(turn, &op, false);
@@ -205,7 +212,7 @@ impl Coordinator {
             // `NoRoom` implies no record there, but another member may have one.
             let is_known = !matches!(known, CompletionRecord::Nothing | CompletionRecord::NoRoom);
             let over = is_known || op.is_over();
-            (if over { Next::Remove } else { Next::Keep }, ())
+            (if over { Disposition::Remove } else { Disposition::Keep }, ())
         });
         match changed {
             Some(((), Some(op))) => {
@@ -222,8 +229,10 @@ impl Coordinator {
     pub(super) fn on_completion_timeout(&self, turn: &mut Turn<'_>, token: Token) {
         let (now, view, suspect_after) = (turn.now, turn.view, turn.suspect_after);
         let is_usable = |index: &u16| view.is_usable(*index, now, suspect_after);
-        let records =
-            self.completion_checks.update(token, |op| (Next::Keep, op.records.clone())).and_then(|it| it.0);
+        let records = self
+            .completion_checks
+            .update(token, |op| (Disposition::Keep, op.records.clone()))
+            .and_then(|it| it.0);
         let awaits_record =
             records.as_ref().is_some_and(|it| it.keeps_waiting(turn, self.shared.settings.patience));
         let changed = self.completion_checks.update(token, |op| {
@@ -241,14 +250,14 @@ impl Coordinator {
                 if op.permit.is_none() && (op.waiting.is_empty() || slowness.is_zero()) {
                     // The handover has its own timeout.
                     op.waiting.clear();
-                    return (Next::WakeAt(Instant::FAR), None);
+                    return (Disposition::WakeAt(Instant::FAR), None);
                 }
-                return (Next::Remove, None);
+                return (Disposition::Remove, None);
             }
             // A holder withholds its record if the request has reached it meanwhile, so it gets both queries again.
             late.retain(|member| op.asked.contains(&view.member(*member).id));
             (
-                Next::WakeAt(now + self.shared.settings.hint_after + farthest),
+                Disposition::WakeAt(now + self.shared.settings.hint_after + farthest),
                 Some((late, op.request, *op.mutation.op.client(), op.reservation.room())),
             )
         });

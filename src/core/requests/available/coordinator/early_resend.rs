@@ -8,7 +8,7 @@ use crate::cluster::Turn;
 use crate::cluster::link::SMALL_BYTES_MAX;
 use crate::cluster::link::retry::RESEND_MARGIN;
 use crate::ids::Token;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::time::{Duration, Instant};
 
 impl Coordinator {
@@ -45,8 +45,8 @@ impl Coordinator {
     /// Handles a timeout, unless the targets are late by now. Returns whether it did.
     pub(super) fn resend_early(&self, turn: &mut Turn<'_>, token: Token) -> bool {
         let early = self.writes.update(token, |op| match op.late_at {
-            late_at if late_at <= turn.now => (Next::Keep, None),
-            late_at => (Next::WakeAt(self.schedule_resend(turn, op, late_at)), Some(op.clone())),
+            late_at if late_at <= turn.now => (Disposition::Keep, None),
+            late_at => (Disposition::WakeAt(self.schedule_resend(turn, op, late_at)), Some(op.clone())),
         });
         let Some((Some(op), _)) = early else { return false };
         let mut bytes = Vec::new();

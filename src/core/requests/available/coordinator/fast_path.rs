@@ -11,7 +11,7 @@ use crate::ids::{MemberId, Token};
 use crate::peer::{FastPath, Message, WITNESSED_SETS_SINCE, Write};
 use crate::requests::available::mutation::sum_of;
 use crate::requests::op::Op;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::targets::Target;
 use crate::storage::Meta;
 use crate::time::Instant;
@@ -70,10 +70,10 @@ impl Coordinator {
         let found = self.writes.update(token, |op| {
             let target =
                 op.targets.iter_mut().find(|target| target.member == member && target.state.is_open());
-            let Some(target) = target else { return (Next::Keep, None) };
+            let Some(target) = target else { return (Disposition::Keep, None) };
             target.sent_at = turn.now;
             let target = *target;
-            (Next::WakeAt(self.retry_at(turn, op)), Some((target, op.clone())))
+            (Disposition::WakeAt(self.retry_at(turn, op)), Some((target, op.clone())))
         });
         if let Some((Some((target, op)), _)) = found
             && !self.is_overtaken(turn, token, &op)

@@ -18,7 +18,7 @@ use crate::peer::{Fallback, GroupOutcome, Message};
 use crate::requests::op::Client;
 use crate::requests::shared::commit::GroupCommitted;
 use crate::requests::shared::entries::Scatter;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::replies::Replies;
 use crate::requests::shared::targets::{GroupTarget, Target, TargetState};
 use crate::time::{Duration, Instant};
@@ -131,7 +131,7 @@ impl Coordinator {
             committed = self.try_commit_group(turn, group);
             let stays = outcome.failed == 0 && !group.is_complete();
             copy = (stays && committed.is_some()).then(|| group.clone());
-            (if stays { Next::Keep } else { Next::Remove }, group.sent_at)
+            (if stays { Disposition::Keep } else { Disposition::Remove }, group.sent_at)
         });
         let Some((sent_at, removed)) = changed else { return turn.outbox.count(Metric::PeerUnexpected) };
         self.usual_ack.note(turn.now.since(sent_at).saturating_sub(member.peer.round_trip()));
@@ -149,7 +149,7 @@ impl Coordinator {
     }
 
     pub(super) fn on_group_timeout(&self, turn: &mut Turn<'_>, token: Token) {
-        if let Some(((), Some(group))) = self.groups.update(token, |_| (Next::Remove, ())) {
+        if let Some(((), Some(group))) = self.groups.update(token, |_| (Disposition::Remove, ())) {
             self.split_group(turn, &group);
         }
     }

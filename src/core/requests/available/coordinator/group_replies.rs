@@ -16,7 +16,7 @@ use crate::requests::shared::commit::Committed;
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::replies::Replies;
-use crate::requests::shared::{InlineVec, Shared};
+use crate::requests::shared::{InlineVec, RequestContext};
 use crate::time::Instant;
 use violet_client::Format;
 use violet_client::wire::session::SessionId;
@@ -66,7 +66,7 @@ impl GroupReplies {
     #[inline(never)]
     fn add_outcome(
         &mut self,
-        shared: &Shared,
+        shared: &RequestContext,
         turn: &mut Turn<'_>,
         outcome: OutcomeEntry,
         replicas: InlineVec<u16>,
@@ -88,7 +88,7 @@ impl GroupReplies {
     }
 
     #[inline]
-    pub(super) fn send(self, shared: &Shared, turn: &mut Turn<'_>) {
+    pub(super) fn send(self, shared: &RequestContext, turn: &mut Turn<'_>) {
         if let Some(outcomes) = self.outcomes {
             outcomes.send(shared, turn, |entries| Message::Outcomes { entries });
         }

@@ -20,7 +20,7 @@ use crate::peer::{Message, RECORD_QUERIES_SINCE, ReadRole, Write};
 use crate::requests::available::mutation::Mutation;
 use crate::requests::op::{Change, Client};
 use crate::requests::shared::cold::Sender;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::sorted::VecSet;
 use crate::storage::Meta;
 use crate::time::{Duration, Instant};
@@ -230,7 +230,9 @@ impl Coordinator {
     }
 
     fn key_in_doubt(&self, token: Token) -> Option<Key> {
-        self.completion_checks.update(token, |op| (Next::Keep, op.records.as_ref().map(|it| it.key)))?.0
+        self.completion_checks
+            .update(token, |op| (Disposition::Keep, op.records.as_ref().map(|it| it.key)))?
+            .0
     }
 
     /// Handles [`Message::Record`].

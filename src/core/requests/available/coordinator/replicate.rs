@@ -20,7 +20,7 @@ use crate::peer::{Message, Write, WriteOutcome};
 use crate::replica::state::Skip;
 use crate::requests::available::waiter::Waiter;
 use crate::requests::shared::commit::{Committed, Evidence};
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::targets::{Target, TargetState};
 use crate::storage::{ColdValue, Meta, Record};
 use crate::time::{Duration, Instant};
@@ -116,7 +116,7 @@ impl Coordinator {
         if op.waits_for.is_none() {
             self.writes.update(token, |op| {
                 op.waits_for = Some(newer);
-                (Next::Keep, ())
+                (Disposition::Keep, ())
             });
         }
         self.has_write(|key, version| version == newer && *key == op.key)
@@ -259,12 +259,12 @@ impl Coordinator {
         &self,
         turn: &Turn<'_>,
         token: Token,
-        change: impl FnOnce(&mut WriteOp) -> (Next, R),
+        change: impl FnOnce(&mut WriteOp) -> (Disposition, R),
     ) -> Option<(R, Option<WriteOp>)> {
         self.writes.update(token, |op| {
             let before = op.open_mask();
             let (next, result) = change(op);
-            let after = if next == Next::Remove { 0 } else { op.open_mask() };
+            let after = if next == Disposition::Remove { 0 } else { op.open_mask() };
             for (place, target) in op.targets.iter().enumerate() {
                 let waits = |mask: u32| i64::from(mask >> place & 1);
                 match waits(after) - waits(before) {
@@ -306,7 +306,7 @@ impl Coordinator {
             let place =
                 op.targets.iter().position(|target| target.member == member && target.state.is_open());
             let Some(place) = place else {
-                return (Next::Keep, After::Nothing);
+                return (Disposition::Keep, After::Nothing);
             };
             let target = op.targets[place];
             op.targets[place].state = match outcome {
@@ -330,10 +330,10 @@ impl Coordinator {
                     TargetState::Skipped(Skip::HoldsNothing)
                 }
                 WriteOutcome::BelowWipe(_) if self.may_precede_wipe(op, &target) => TargetState::Acknowledged,
-                WriteOutcome::BelowWipe(floor) => return (Next::Remove, After::StartOver(floor)),
+                WriteOutcome::BelowWipe(floor) => return (Disposition::Remove, After::StartOver(floor)),
             };
             if op.kind == Kind::RemoveIfPresent && op.found == Found::Somewhere && op.is_complete() {
-                return (Next::Remove, After::RemoveFromAll);
+                return (Disposition::Remove, After::RemoveFromAll);
             }
             self.after_change(turn, op)
         });
@@ -366,26 +366,26 @@ impl Coordinator {
             || (op.ack != Ack::Pending && !is_witness)
     }
 
-    pub(super) fn after_change(&self, turn: &Turn<'_>, op: &mut WriteOp) -> (Next, After) {
+    pub(super) fn after_change(&self, turn: &Turn<'_>, op: &mut WriteOp) -> (Disposition, After) {
         if op.targets.iter().any(|target| target.state == TargetState::Refused) {
             // A later refusal could not be told from that of the overwrite.
             if !op.is_complete() {
-                return (Next::Keep, After::Nothing);
+                return (Disposition::Keep, After::Nothing);
             }
             if !op.existed() && inject!(self.shared.replica, writes_precede_admission) {
-                return (Next::Remove, After::Undo);
+                return (Disposition::Remove, After::Undo);
             }
             // Resend it as an overwrite, so that full holders use their reserve, or drop any old value.
             (op.found, op.late_at) = (op.found.with(true), Instant::ZERO);
             for target in op.targets.iter_mut().filter(|target| target.state == TargetState::Refused) {
                 target.state = TargetState::Waiting;
             }
-            return (Next::WakeAt(turn.now), After::Nothing);
+            return (Disposition::WakeAt(turn.now), After::Nothing);
         }
         let after = self.try_commit(turn, op).map_or(After::Nothing, |committed| {
             After::Answer(committed, (!op.is_complete()).then(|| Box::new(op.clone())))
         });
-        let next = if op.is_complete() { Next::Remove } else { Next::Keep };
+        let next = if op.is_complete() { Disposition::Remove } else { Disposition::Keep };
         (next, after)
     }
 
@@ -405,7 +405,7 @@ impl Coordinator {
             if let After::Answer(_, copy) = &mut after {
                 return copy.take().map(|op| *op);
             }
-            let (op, _) = self.writes.update(token, |op| (Next::Keep, op.clone()))?;
+            let (op, _) = self.writes.update(token, |op| (Disposition::Keep, op.clone()))?;
             Some(op)
         });
         let Some(op) = op else { return };

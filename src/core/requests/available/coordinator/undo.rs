@@ -5,7 +5,7 @@ use super::write_op::{Ack, WriteOp};
 use crate::cluster::Turn;
 use crate::ids::{RequestKey, Version};
 use crate::peer::Write;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 
 impl Coordinator {
     /// Ends a write that this node has resumed, and that its first coordinator has rolled back.
@@ -15,7 +15,7 @@ impl Coordinator {
             .writes
             .find(|op| op.request == write.request && op.version == write.version && op.ack == Ack::Pending);
         if let Some(((), Some(op))) =
-            token.and_then(|token| self.update_write(turn, token, |_| (Next::Remove, ())))
+            token.and_then(|token| self.update_write(turn, token, |_| (Disposition::Remove, ())))
         {
             self.roll_back(turn, &op);
         }

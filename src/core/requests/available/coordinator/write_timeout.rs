@@ -23,7 +23,7 @@ use crate::peer::notice::Notice;
 use crate::peer::{Message, Write};
 use crate::replica::state::{LateReplica, Skip, Wait};
 use crate::requests::shared::InlineVec;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::targets::{Target, TargetState};
 use crate::time::Duration;
 
@@ -34,7 +34,7 @@ impl Coordinator {
             return;
         }
         let Some((mut op, _)) =
-            self.writes.update(token, |op| (Next::WakeAt(self.retry_at(turn, op)), op.clone()))
+            self.writes.update(token, |op| (Disposition::WakeAt(self.retry_at(turn, op)), op.clone()))
         else {
             return;
         };
@@ -79,7 +79,7 @@ impl Coordinator {
                         (turn.suspect_after + peer.round_trip()).checked_sub(peer.silent_for(turn.now));
                     if let Some(delay) = silent_in.filter(|delay| *delay < self.ack_timeout()) {
                         self.writes.update(token, |_| {
-                            (Next::WakeAt(turn.now + delay + Duration::from_nanos(1)), ())
+                            (Disposition::WakeAt(turn.now + delay + Duration::from_nanos(1)), ())
                         });
                     }
                     self.shared.send(turn, to, &Message::Notice(&fence.encode()));
@@ -113,7 +113,7 @@ impl Coordinator {
             let waiting =
                 op.targets.iter_mut().filter(|target| in_flight.iter().any(|it| it.member == target.member));
             waiting.for_each(|target| target.sent_at = turn.now);
-            (Next::Keep, ())
+            (Disposition::Keep, ())
         });
         // A fallback replica that was added less than one RTT ago cannot have answered yet.
         late.retain(|target| turn.round_trip(target.member) <= turn.now.since(target.sent_at));
@@ -155,7 +155,7 @@ impl Coordinator {
         }
         self.update_write(turn, token, |op| {
             op.kind = Kind::RemoveAbsent;
-            (Next::Keep, ())
+            (Disposition::Keep, ())
         });
     }
 
@@ -164,7 +164,9 @@ impl Coordinator {
         let changed = self.update_write(turn, token, |op| {
             let is_it =
                 |target: &&mut Target| target.member == member && target.state == TargetState::Overdue;
-            let Some(target) = op.targets.iter_mut().find(is_it) else { return (Next::Keep, After::Nothing) };
+            let Some(target) = op.targets.iter_mut().find(is_it) else {
+                return (Disposition::Keep, After::Nothing);
+            };
             target.state = TargetState::Skipped(skip);
             self.after_change(turn, op)
         });
@@ -174,7 +176,7 @@ impl Coordinator {
     /// Sends the write to a fallback replica or stores a hint here, and marks the late target overdue or skipped.
     fn replace(&self, turn: &mut Turn<'_>, token: Token, late: &Target, write: &Write<'_>) {
         let replica = late.hint_for.unwrap_or(late.member);
-        let Some((op, _)) = self.writes.update(token, |op| (Next::Keep, op.clone())) else { return };
+        let Some((op, _)) = self.writes.update(token, |op| (Disposition::Keep, op.clone())) else { return };
         let is_former = late.hint_for.is_none() && !self.is_replica(turn, op.partition, replica);
         let may_replace = op.targets.len() < TARGETS_MAX && !is_former;
         let successor = if may_replace { self.successor(turn, &op) } else { None };
@@ -198,7 +200,7 @@ impl Coordinator {
                 .iter_mut()
                 .find(|target| target.member == late.member && target.state == TargetState::Waiting);
             let Some(still_late) = still_late else {
-                return (Next::Keep, After::Nothing);
+                return (Disposition::Keep, After::Nothing);
             };
             still_late.state = state;
             op.targets.extend(target);

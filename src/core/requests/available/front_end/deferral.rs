@@ -10,7 +10,7 @@ use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::available::arrival::{Arrival, Deferred, WaitingOp};
 use crate::requests::op::Op;
 use crate::requests::shared::clients::RETRY_AFTER_MIN;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::time::Duration;
 
 impl FrontEnd {
@@ -92,9 +92,9 @@ impl FrontEnd {
         let time = self.shared.states.holds_requests_for();
         let held = self.coordinator.deferred.update(token, |deferred| match time {
             Some(time) if !std::mem::replace(&mut deferred.has_asked, true) => {
-                (Next::WakeAt(turn.now + time), ())
+                (Disposition::WakeAt(turn.now + time), ())
             }
-            Some(_) | None => (Next::Remove, ()),
+            Some(_) | None => (Disposition::Remove, ()),
         });
         let deferred = match held {
             Some(((), Some(deferred))) => deferred,

@@ -33,8 +33,8 @@ use crate::requests::available::mutation::{Mutation, sum_of};
 use crate::requests::op::{Action, Client, Op, is_conditional};
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::items::encoded;
-use crate::requests::shared::pending::Next;
-use crate::requests::shared::{InlineVec, Shared};
+use crate::requests::shared::pending::Disposition;
+use crate::requests::shared::{InlineVec, RequestContext};
 use crate::time::Instant;
 use violet_client::members::item::Item;
 use violet_client::wire::item::Verb;
@@ -52,7 +52,7 @@ pub struct FastWrite {
     payload: Option<Box<[u8]>>,
 }
 
-impl Shared {
+impl RequestContext {
     /// The length of an action's value, if the action and the settings allow witnesses.
     pub(in crate::requests::available) fn witnessable_bytes(&self, action: &Action<'_>) -> Option<usize> {
         let bytes = match action {
@@ -145,7 +145,7 @@ impl FrontEnd {
             Some((committed, op.client, op.received_at, op.payload.take()))
         };
         let Some((Some((committed, client, received_at, payload)), _)) =
-            self.fast_path.update(token, |op| (Next::Keep, confirm(op)))
+            self.fast_path.update(token, |op| (Disposition::Keep, confirm(op)))
         else {
             return;
         };
@@ -156,7 +156,9 @@ impl FrontEnd {
 
     /// Ends the operation on the coordinator's reply. Returns whether the client was already answered.
     pub(crate) fn end_fast_path(&self, turn: &mut Turn<'_>, token: Token) -> bool {
-        let Some(((), Some(op))) = self.fast_path.update(token, |_| (Next::Remove, ())) else { return false };
+        let Some(((), Some(op))) = self.fast_path.update(token, |_| (Disposition::Remove, ())) else {
+            return false;
+        };
         let was_answered = op.waits_for.is_empty();
         if !was_answered {
             turn.outbox.time(Timer::Commit, op.received_at);

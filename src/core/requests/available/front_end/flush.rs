@@ -14,7 +14,7 @@ use crate::metrics::Metric;
 use crate::peer::notice::{FlushSchedule, Notice};
 use crate::peer::{LEASES_SINCE, Message};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::pending_floors::FLUSH_TIMEOUT;
 use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
@@ -163,7 +163,7 @@ impl FrontEnd {
         let ended = self.flushes.update(token, |flush| {
             flush.waiting.retain(|id| *id != member || floor != flush.floor);
             flush.newest = flush.newest.map(|known| known.max(newest));
-            (if flush.waiting.is_empty() { Next::Remove } else { Next::Keep }, ())
+            (if flush.waiting.is_empty() { Disposition::Remove } else { Disposition::Keep }, ())
         });
         if let Some(((), Some(flush))) = ended {
             self.advance_flush(turn, token, flush);
@@ -171,7 +171,7 @@ impl FrontEnd {
     }
 
     pub(super) fn on_flush_timeout(&self, turn: &mut Turn<'_>, token: Token) {
-        match self.flushes.update(token, |_| (Next::Remove, ())).and_then(|((), flush)| flush) {
+        match self.flushes.update(token, |_| (Disposition::Remove, ())).and_then(|((), flush)| flush) {
             Some(flush) if turn.now.since(flush.started) < FLUSH_TIMEOUT => {
                 self.advance_flush(turn, token, flush)
             }

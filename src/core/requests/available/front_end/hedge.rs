@@ -12,7 +12,7 @@ use crate::ids::{MemberId, Token};
 use crate::metrics::Metric;
 use crate::peer::ReadRole;
 use crate::requests::available::read_op::{Asked, AskedState, ReadOp};
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::time::Duration;
 use std::sync::atomic::Ordering;
 
@@ -55,9 +55,9 @@ impl FrontEnd {
             let is_arriving =
                 age < READ_MAX + self.shared.settings.stale_after && op.asked.iter().any(is_streamed);
             if READ_MAX <= age && !is_arriving {
-                return (Next::Remove, false);
+                return (Disposition::Remove, false);
             }
-            (Next::WakeAt(turn.now + self.read_timeout(turn, op)), is_arriving)
+            (Disposition::WakeAt(turn.now + self.read_timeout(turn, op)), is_arriving)
         });
         match over {
             Some((_, Some(op))) => self.give_up_read(turn, &op, Metric::DroppedUnavailable),
@@ -85,7 +85,7 @@ impl FrontEnd {
             asked.member != me && matches!(asked.state, Not | Hit(_) | Waiting(ReadRole::Confirm))
         };
         let found = self.reads.update(token, |op| {
-            (Next::Keep, op.asked.iter().any(is_silent) && op.asked.iter().any(can_help))
+            (Disposition::Keep, op.asked.iter().any(is_silent) && op.asked.iter().any(can_help))
         });
         found.is_some_and(|(is_silent, _)| is_silent)
     }
@@ -124,7 +124,7 @@ impl FrontEnd {
                 use AskedState::{Late, Unknown, Waiting};
                 Some(asked.member) == best && matches!(asked.state, Waiting(_) | Late | Unknown)
             };
-            (Next::Keep, (late, best, op.asked.iter().any(is_retry)))
+            (Disposition::Keep, (late, best, op.asked.iter().any(is_retry)))
         });
         let Some(((late, best, is_retry), _)) = chosen else { return };
         if let Some((member, asked_at)) = late {

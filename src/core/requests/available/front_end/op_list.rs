@@ -19,7 +19,7 @@ use crate::peer::message::batched::{ENTRY_BYTES_MAX, SlotEntry};
 use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::available::staging::{first_available, is_replica};
 use crate::requests::op::{Action, Client, Op, ReplyTo};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::batch::{Batch, places_in};
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::read::{Hit, Lookup, Want};
@@ -145,7 +145,7 @@ impl FrontEnd {
             && self.has_fast_path(turn, op, shared.holders(turn, op.partition).as_slice());
         let is_eligible = to != turn.view.me()
             && !needs_witnesses
-            && !Shared::needs_admission(turn, to, op)
+            && !RequestContext::needs_admission(turn, to, op)
             && op.datagram.len() <= ENTRY_BYTES_MAX
             && forwards.has_room_at(to, || if shared.takes_batches(turn, to) { i64::MAX } else { 0 });
         if !is_eligible {

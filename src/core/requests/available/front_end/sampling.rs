@@ -15,7 +15,7 @@ use crate::metrics::Metric;
 use crate::peer::{FLOW_CONTROL_SINCE, ReadRole};
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::read_op::{AskedState, ReadOp};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::time::{Duration, Instant};
 use violet_client::wire::session::SessionId;
 
@@ -24,7 +24,7 @@ const COORDINATOR_TRUSTED_FOR: u32 = 6;
 /// Unacknowledged reads expire together, at this interval.
 const EXPIRE_EVERY: Duration = Duration::from_millis(500);
 
-impl Shared {
+impl RequestContext {
     /// Whether a member has sent a frame within this time, and owes no reply. Only `reply-mode=auto` recognizes retries.
     fn is_trusted(&self, now: Instant, peer: &Peer, time: Duration) -> bool {
         self.settings.reply_mode == ReplyMode::Auto

@@ -12,7 +12,7 @@ use crate::replica::state::Reader;
 use crate::requests::available::read_op::{AskedState, ReadOp};
 use crate::requests::op::{Client, Op};
 use crate::requests::shared::cold::NotParked;
-use crate::requests::shared::pending::Next;
+use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::read::Want;
 use crate::storage::Record;
 use crate::storage::siblings::Siblings;
@@ -179,7 +179,7 @@ impl FrontEnd {
         let changed = self.siblings_reads.update(token, |siblings_read| {
             siblings_read.take(member, unknown, &Record { version, value, form, ..Record::default() });
             let end = siblings_read.end();
-            (if end.is_some() { Next::Remove } else { Next::Keep }, end)
+            (if end.is_some() { Disposition::Remove } else { Disposition::Keep }, end)
         });
         match changed {
             Some((Some(end), Some(siblings_read))) => self.end_siblings_read(turn, &siblings_read, end),
@@ -194,7 +194,7 @@ impl FrontEnd {
             let again = self.siblings_retry_at(turn, siblings_read);
             let end = siblings_read.end_at(turn.now);
             let copy = end.is_none().then(|| siblings_read.clone());
-            (if end.is_some() { Next::Remove } else { Next::WakeAt(again) }, (end, copy))
+            (if end.is_some() { Disposition::Remove } else { Disposition::WakeAt(again) }, (end, copy))
         });
         match changed {
             Some(((Some(end), _), Some(siblings_read))) => self.end_siblings_read(turn, &siblings_read, end),

@@ -10,7 +10,7 @@ use super::Holder;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::peer::Write;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 
 impl Holder {
     /// Whether the caller must drop this write. If so, it has been counted and its partition is fenced.
@@ -21,8 +21,8 @@ impl Holder {
 
     #[cold]
     fn shed_if_new(&self, turn: &mut Turn<'_>, write: &Write<'_>) -> bool {
-        let Shared { replica, states, clock, .. } = &*self.shared;
-        let partition = Shared::partition_of(turn, &write.key);
+        let RequestContext { replica, states, clock, .. } = &*self.shared;
+        let partition = RequestContext::partition_of(turn, &write.key);
         let held = replica.meta(partition, &write.key);
         let changes_nothing = !write.form.is_siblings()
             && held.is_some_and(|held| !held.is_siblings() && write.version <= held.version);

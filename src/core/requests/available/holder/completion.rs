@@ -7,7 +7,7 @@ use crate::cluster::{HolderInfo, Turn};
 use crate::ids::Token;
 use crate::peer::{CompletionRecord, Message, RETIRED_REPLIES_SINCE, Room};
 use crate::requests::available::reply_cache::RequestId;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::answer::RETIRED;
 use crate::requests::shared::progress::Progress;
 use crate::time::Instant;
@@ -92,7 +92,7 @@ impl Holder {
 
     /// Reserves memory if this node is a replica of the key in service, and nearly full. Returns false if that fails.
     pub(crate) fn reserve_memory(&self, turn: &Turn<'_>, room: &Room) -> bool {
-        let partition = Shared::partition_of(turn, &room.key);
+        let partition = RequestContext::partition_of(turn, &room.key);
         !turn.view.is_replica_of(partition, turn.view.me())
             || self.shared.states.condition().is_ejected()
             || !self.shared.replica.is_short()

@@ -10,7 +10,7 @@ use crate::metrics::Metric;
 use crate::outbox::Lane;
 use crate::peer::{Certainty, Message, ReadRole, Write};
 use crate::replica::state::Reader;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::read::{Hit, Lookup, Want};
 use crate::storage::{ColdValue, Record};
@@ -33,7 +33,7 @@ impl Holder {
             let front_end = turn.view.member(from).address;
             self.shared.watch.on_step(turn.now, &key, || format!("get: asked by {front_end}"));
         }
-        let partition = Shared::partition_of(turn, &key);
+        let partition = RequestContext::partition_of(turn, &key);
         let serves =
             self.shared.rules.may_read(turn, partition, &key, Reader::Peer { member: from, as_replica });
         let certainty = if serves { Certainty::Local } else { Certainty::Unknown };
@@ -118,7 +118,7 @@ impl Holder {
         key: &Key,
         serves: bool,
     ) -> Result<(), ColdValue> {
-        let (partition, unknown) = (Shared::partition_of(turn, key), !serves);
+        let (partition, unknown) = (RequestContext::partition_of(turn, key), !serves);
         let mut bytes = Vec::new();
         let want = if serves { Want::Record } else { Want::Version };
         let record = self.shared.read(turn, partition, key, want, &mut bytes).into_record()?;
@@ -130,7 +130,7 @@ impl Holder {
 
     /// Sends this node's record to a replica that a read found stale, or that cannot read its own copy.
     pub(crate) fn on_read_repair(&self, turn: &mut Turn<'_>, sender: Sender, key: Key, member: MemberId) {
-        let partition = Shared::partition_of(turn, &key);
+        let partition = RequestContext::partition_of(turn, &key);
         let Some(to) = turn.view.index_of(member).filter(|to| turn.view.is_replica_of(partition, *to)) else {
             return;
         };

@@ -12,7 +12,7 @@ use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::ids::{Form, MemberId, RequestKey, Version};
 use crate::metrics::Metric;
 use crate::peer::{Message, Write, WriteOutcome};
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Sender;
 use crate::storage::Record;
 use crate::sync::Mutex;
@@ -40,7 +40,7 @@ impl Holder {
     #[cold]
     pub(crate) fn on_ask_record(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
         let Message::AskRecord { token, key, newer_than, request } = *message else { return };
-        let (replica, partition) = (&self.shared.replica, Shared::partition_of(turn, &key));
+        let (replica, partition) = (&self.shared.replica, RequestContext::partition_of(turn, &key));
         // Wherever this returns without an answer, a leader repeats its query.
         if request.is_some() && !self.follow_leader(turn, sender.member, &key) {
             return;
@@ -80,7 +80,7 @@ impl Holder {
 
     /// Whether a record is newer than the asker's, and cannot be a deleted one whose tombstone is gone.
     fn may_share(&self, turn: &Turn<'_>, partition: u16, version: Version, theirs: Version) -> bool {
-        let Shared { rules, states, clock, .. } = &*self.shared;
+        let RequestContext { rules, states, clock, .. } = &*self.shared;
         let has_just_arrived = || {
             self.is_recent(turn.now, version) && clock.latest(states.fenced_at()).as_nanos() < version.time
         };
@@ -99,7 +99,7 @@ impl Holder {
     /// Prepares for the leader's read of a key: shuts out what other coordinators have sent so far, and replays what this node has
     /// witnessed for them. Returns false if such a write is left.
     pub(crate) fn follow_leader(&self, turn: &mut Turn<'_>, leader: u16, key: &Key) -> bool {
-        let (leader, partition) = (turn.view.member(leader), Shared::partition_of(turn, key));
+        let (leader, partition) = (turn.view.member(leader), RequestContext::partition_of(turn, key));
         *self.leader_reads.0[usize::from(partition)].lock() = (leader.id, turn.now);
         let mut is_resolved = true;
         for witnessed in self.shared.replica.witnesses.of_key(key) {
@@ -120,7 +120,7 @@ impl Holder {
 
     #[cold]
     fn refuse_if_overtaken(&self, turn: &Turn<'_>, from: u16, late_by: Duration, write: &Write<'_>) -> bool {
-        let partition = Shared::partition_of(turn, &write.key);
+        let partition = RequestContext::partition_of(turn, &write.key);
         let is_overtaken =
             self.leader_reads.supersede(partition, turn.view.member(from).id, turn.now - late_by)
                 && write.request != RequestKey(0)
@@ -133,7 +133,7 @@ impl Holder {
     /// Stores the answer to a record query, if it is newer and fits. Returns false if the answer must count as lost.
     #[must_use]
     pub(crate) fn store_fetched(&self, turn: &Turn<'_>, record: &Write<'_>) -> bool {
-        let (replica, partition) = (&self.shared.replica, Shared::partition_of(turn, &record.key));
+        let (replica, partition) = (&self.shared.replica, RequestContext::partition_of(turn, &record.key));
         let held = replica.meta(partition, &record.key).map(|meta| meta.version);
         self.shared.clock.observe(record.version.time);
         if record.version <= held.unwrap_or_default() || replica.journal.is_saturated() {

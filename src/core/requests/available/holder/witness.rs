@@ -14,7 +14,7 @@ use crate::peer::notice::Notice;
 use crate::peer::{CompletionRecord, Message, PartitionSet, RECORD_QUERIES_SINCE, Write, WriteOutcome};
 use crate::replica::witness::Witnessed;
 use crate::requests::available::reply_cache::RequestId;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use crate::requests::shared::progress::Progress;
 use crate::time::Duration;
 use violet_client::{Format, Key, Status};
@@ -66,7 +66,7 @@ impl Holder {
         if self.shared.is_sync() {
             return false;
         }
-        let partition = Shared::partition_of(turn, &write.key);
+        let partition = RequestContext::partition_of(turn, &write.key);
         self.shared.clock.observe(write.version.time);
         let is_here = || {
             self.shared.replica.meta(partition, &write.key).is_some_and(|held| write.version <= held.version)
@@ -87,7 +87,7 @@ impl Holder {
 
     fn become_witness(&self, turn: &Turn<'_>, coordinator: u16, write: &Write<'_>) -> bool {
         let value_bytes = write.value.map_or(0, |value| value.bytes.len());
-        let partition = Shared::partition_of(turn, &write.key);
+        let partition = RequestContext::partition_of(turn, &write.key);
         // The leader evaluates within `patience` of its read, and a write with an earlier version arrives within `stale_after`.
         let since = turn.now - (self.shared.settings.patience + self.shared.settings.stale_after);
         if self.leader_reads.supersede(partition, turn.view.member(coordinator).id, since) {
@@ -162,7 +162,7 @@ impl Holder {
     }
 
     fn is_superseded(&self, turn: &Turn<'_>, write: &Write<'_>) -> bool {
-        let held = self.shared.replica.meta(Shared::partition_of(turn, &write.key), &write.key);
+        let held = self.shared.replica.meta(RequestContext::partition_of(turn, &write.key), &write.key);
         held.is_some_and(|held| write.version <= held.version) || self.shared.replica.has_wiped(write.version)
     }
 
@@ -185,7 +185,7 @@ impl Holder {
                 && self.shared.link.speaks(&member.peer, RECORD_QUERIES_SINCE)
         };
         turn.view
-            .other_replicas(Shared::partition_of(turn, &witnessed.write().key))
+            .other_replicas(RequestContext::partition_of(turn, &witnessed.write().key))
             .filter(can_answer)
             .collect()
     }
@@ -269,7 +269,7 @@ impl Holder {
     pub(crate) fn pass_orphans(&self, turn: &mut Turn<'_>, requested: &PartitionSet) -> PartitionSet {
         let mut postponed = PartitionSet::default();
         for key in self.shared.replica.witnesses.keys() {
-            let partition = Shared::partition_of(turn, &key);
+            let partition = RequestContext::partition_of(turn, &key);
             if requested.contains(partition) && self.take_over(turn, &key) == Takeover::Postponed {
                 postponed.extend([partition]);
             }
@@ -295,7 +295,7 @@ impl Holder {
     /// Returns false if that is left to a later turn.
     fn replay_witnessed(&self, turn: &mut Turn<'_>, witnessed: &Witnessed) -> bool {
         let write = witnessed.write();
-        let partition = Shared::partition_of(turn, &write.key);
+        let partition = RequestContext::partition_of(turn, &write.key);
         let Some(outcome) = self.replace(turn, partition, &write) else { return false };
         if outcome == WriteOutcome::Applied {
             self.reply_cache.record_or_count(turn, write.request, Progress::Replicated);

@@ -6,11 +6,11 @@ use super::Batch;
 use crate::cluster::Turn;
 use crate::metrics::Metric;
 use crate::requests::op::Client;
-use crate::requests::shared::Shared;
+use crate::requests::shared::RequestContext;
 use violet_client::wire::batch::{self, pieces};
 use violet_client::{Response, Status, Value};
 
-impl Shared {
+impl RequestContext {
     pub(super) fn end_batch(&self, turn: &mut Turn<'_>, ended: Batch) {
         self.answer_batch(turn, &ended);
         // The retry of a batch may have a new ID, but its requests keep theirs.

@@ -10,7 +10,7 @@
 use super::asks::Answer;
 use super::inventory::SegmentInventory;
 use super::replay::{Progress, Replay};
-use super::{Control, LogController};
+use super::{ControllerState, LogController};
 use crate::backup::assignment::{Orphan, assign};
 use crate::backup::proof::Gap;
 use crate::backup::{LogId, Name};
@@ -115,10 +115,10 @@ impl LogController {
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
-        control: &mut Control,
+        controller: &mut ControllerState,
         chains: &Chains,
     ) {
-        let (Some(logs), recovery) = (&chains.logs, &mut control.recovery) else { return };
+        let (Some(logs), recovery) = (&chains.logs, &mut controller.recovery) else { return };
         cloud.store.lock().collect(|log| logs.is_gone(log, chains.epoch));
         for (log, dead) in recovery.dead.extract_if(|log, _| !logs.dead.contains_key(log)) {
             let millis = turn.now.since(dead.noticed_at).as_millis();
@@ -159,25 +159,26 @@ impl LogController {
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
-        control: &mut Control,
+        controller: &mut ControllerState,
         chains: &Chains,
     ) -> bool {
-        let (Some(logs), Some(own)) = (&chains.logs, control.upkeep.as_ref().map(|upkeep| upkeep.log)) else {
+        let (Some(logs), Some(own)) = (&chains.logs, controller.upkeep.as_ref().map(|upkeep| upkeep.log))
+        else {
             return false;
         };
         if logs.dead.is_empty() || logs.of(self.me) != Some(own) {
             return false;
         }
-        let has_news = self.advance_inventories(turn, control, chains, logs);
-        if has_news || control.reviewed.1 == turn.now {
-            self.divide(turn, &control.recovery, chains, logs);
+        let has_news = self.advance_inventories(turn, controller, chains, logs);
+        if has_news || controller.reviewed.1 == turn.now {
+            self.divide(turn, &controller.recovery, chains, logs);
         }
-        if control.recovery.replay.is_none() {
-            control.recovery.replay = self.begin_replay(turn, cloud, &control.recovery, chains, logs);
+        if controller.recovery.replay.is_none() {
+            controller.recovery.replay = self.begin_replay(turn, cloud, &controller.recovery, chains, logs);
         }
-        self.advance_replay(turn, cloud, control, chains);
-        self.propose_recovered(turn, cloud, &mut control.recovery, own);
-        let recovery = &control.recovery;
+        self.advance_replay(turn, cloud, controller, chains);
+        self.propose_recovered(turn, cloud, &mut controller.recovery, own);
+        let recovery = &controller.recovery;
         let is_stuck = |(log, dead): (&LogId, &DeadLog)| {
             recovery.usable(*log, dead).is_none()
                 && recovery.dead.get(log).is_some_and(|it| !it.inventory.is_busy())
@@ -188,7 +189,7 @@ impl LogController {
     fn advance_inventories(
         &self,
         turn: &mut Turn<'_>,
-        Control { recovery, asks, .. }: &mut Control,
+        ControllerState { recovery, asks, .. }: &mut ControllerState,
         chains: &Chains,
         logs: &Logs,
     ) -> bool {
@@ -307,7 +308,7 @@ impl LogController {
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
-        Control { recovery, asks, .. }: &mut Control,
+        ControllerState { recovery, asks, .. }: &mut ControllerState,
         chains: &Chains,
     ) {
         let Some(replay) = &mut recovery.replay else { return };

@@ -292,8 +292,8 @@ impl LogController {
     /// Whether [`Self::apply_fetched`] has work.
     pub(in super::super) fn has_pages_to_replay(&self) -> bool {
         self.ramcloud.as_deref().is_some_and(|_| {
-            let control = self.control.lock();
-            let replay = control.recovery.replay.as_ref();
+            let controller = self.controller.lock();
+            let replay = controller.recovery.replay.as_ref();
             replay.is_some_and(|it| it.fetches.front().is_some_and(|fetch| fetch.has_next_page(&it.order)))
         })
     }

@@ -1,7 +1,7 @@
 //! Publishes what operators see of `backups`, so that readers wait for none of the controller's locks.
 
 use super::recovery::describe_gap;
-use super::{Control, LogController};
+use super::{ControllerState, LogController};
 use crate::backup::LogId;
 use crate::backup::space::BackupSpace;
 use crate::cluster::Turn;
@@ -16,7 +16,7 @@ impl LogController {
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
-        Control { recovery, .. }: &Control,
+        ControllerState { recovery, .. }: &ControllerState,
         chains: &Chains,
     ) {
         let Some(logs) = &chains.logs else { return };

@@ -3,7 +3,7 @@
 //! Invariant: a log begins with an empty engine, or with the data that it alone has logged.
 
 use super::copies::Copies;
-use super::{Control, LogController};
+use super::{ControllerState, LogController};
 use crate::backup::LogId;
 use crate::backup::cleaner::{Cleaner, Pass};
 use crate::backup::replicator::{Replicator, Settings};
@@ -49,14 +49,14 @@ pub(super) struct Upkeep {
 impl LogController {
     /// The log into which this node copies partitions. An offer is void once that has ended.
     pub(in super::super) fn copying_log(&self) -> Option<LogId> {
-        self.control.lock().upkeep.as_ref().map(|upkeep| upkeep.log)
+        self.controller.lock().upkeep.as_ref().map(|upkeep| upkeep.log)
     }
 
     /// Ends all work on a log that has ended, and begins to drop its data.
     pub(super) fn reset_data(
         &self,
         turn: &mut Turn<'_>,
-        control: &mut Control,
+        controller: &mut ControllerState,
         abandon_copies: impl FnOnce(),
     ) {
         let replica = &self.shared.replica;
@@ -66,14 +66,14 @@ impl LogController {
             replica.usage().keys
         );
         turn.outbox.say(Level::Warn, "deposed", text);
-        (control.upkeep, control.recovery) = Default::default();
+        (controller.upkeep, controller.recovery) = Default::default();
         abandon_copies();
         for partition in 0..self.slots.count() {
             let slot = &mut *self.slots.lock(partition);
             slot.chain.withdraw(slot.chain.epoch());
             self.pacing.change(&mut slot.completions, |completions| *completions = Completions::default());
         }
-        control.is_resetting = true;
+        controller.is_resetting = true;
     }
 
     /// Frees as much of an ended log's data as one tick may. Returns whether some is left.
@@ -87,7 +87,7 @@ impl LogController {
 
     /// Whether the data of an ended log is still being freed, so that nothing may be copied here.
     pub(in super::super) fn is_resetting(&self) -> bool {
-        self.ramcloud.is_some() && self.control.lock().is_resetting
+        self.ramcloud.is_some() && self.controller.lock().is_resetting
     }
 
     /// Begins the log that the register lists for this process, if any.
@@ -125,10 +125,10 @@ impl LogController {
         &self,
         turn: &mut Turn<'_>,
         cloud: &RamCloud,
-        control: &mut Control,
+        controller: &mut ControllerState,
         chains: &Chains,
     ) -> bool {
-        let Some(upkeep) = &mut control.upkeep else { return false };
+        let Some(upkeep) = &mut controller.upkeep else { return false };
         let mut master = cloud.master.lock();
         let Some(replicator) = master.replicator.as_mut().filter(|it| it.is_healthy()) else { return false };
         let (now, members) = (turn.now, || self.master.candidates(turn.view, chains));
@@ -139,12 +139,12 @@ impl LogController {
             }
         }
         // Re-replication yields to a replay, because partitions are unavailable until that ends. Audits free space for it.
-        let may_copy = !control.recovery.is_urgent(now, chains);
+        let may_copy = !controller.recovery.is_urgent(now, chains);
         if replicator.is_writable() && (may_copy || upkeep.is_tight || cloud.log.is_behind()) {
             upkeep.copies.plan(now, replicator, may_copy, members);
         }
         drop(master);
-        upkeep.copies.send(turn, &mut control.asks);
+        upkeep.copies.send(turn, &mut controller.asks);
         self.clean(turn.now, cloud, upkeep);
         upkeep.pass.is_some() || upkeep.copies.is_busy() || upkeep.is_tight
     }

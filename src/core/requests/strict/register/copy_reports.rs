@@ -9,7 +9,7 @@ use crate::cluster::link::retry::Retry;
 use crate::ids::MemberId;
 use crate::requests::strict::chains::{Chains, Epoch, Id, Process};
 use crate::requests::strict::compare::{Candidate, Report, Trust};
-use crate::requests::strict::message::{Control, Page};
+use crate::requests::strict::message::{ControlMessage, Page};
 use crate::sorted::{VecMap, VecSet};
 
 /// The partitions per page of reports, so that a page takes at most two or three datagrams.
@@ -84,7 +84,7 @@ impl Consensus {
         }
         if copy_reports.retry.take(turn, missing.iter().map(|(id, _)| MemberId(*id))) {
             missing.iter().for_each(|&(id, number)| {
-                self.outbound.send_control(turn, id, Control::AskReports(epoch, number))
+                self.outbound.send_control(turn, id, ControlMessage::AskReports(epoch, number))
             });
             copy_reports.in_flight = missing;
         }
@@ -100,7 +100,11 @@ impl Consensus {
         number: u16,
     ) {
         if number < self.slots.count().div_ceil(PAGE_PARTITIONS) {
-            self.outbound.send_control(turn, from, Control::Reports(self.page(register, epoch, number)));
+            self.outbound.send_control(
+                turn,
+                from,
+                ControlMessage::Reports(self.page(register, epoch, number)),
+            );
         }
     }
 
