@@ -98,9 +98,9 @@ impl Available {
         front_end.next_deadline().min(coordinator.next_deadline()).min(holder.next_deadline())
     }
 
-    /// Maintains the leads and the reply cache, and drops what has waited too long for the disk.
+    /// Maintains the leaderships and the reply cache, and drops what has waited too long for the disk.
     pub(super) fn review(&self, turn: &mut Turn<'_>) {
-        self.coordinator().review_leads(turn);
+        self.coordinator().review_leaderships(turn);
         let FrontEnd { shared, reply_cache, waiters, .. } = &self.front_end;
         let versions = turn.view.members().iter().map(|member| member.peer.newest_frames());
         let has_older_members = versions

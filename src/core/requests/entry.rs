@@ -1,4 +1,4 @@
-//! The entry points. Each decodes its requests once, and submits them to the protocol as a slice of operations.
+//! The entry points. Each decodes its requests once, and submits them to the protocol as a list of operations.
 
 mod batch;
 mod commands;

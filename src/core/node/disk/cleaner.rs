@@ -20,21 +20,21 @@ use violet_client::members::snapshot::Locator;
 const STEP_BYTES: usize = 256 << 10;
 /// While entries are waiting, compaction reads this many bytes for each that is written.
 const PACE: usize = 2;
-/// Index pages that one step of a rescue visits, at most.
-const RESCUE_PAGES_PER_STEP: usize = 32;
+/// Index pages that one step of an index pass visits, at most.
+const INDEX_PAGES_PER_STEP: usize = 32;
 /// The pause in which the node requests the repair of the unreadable values found so far.
 const REPAIR_PAUSE: Duration = Duration::from_millis(50);
 /// The pause before unreadable values are tried again.
-const RESCUE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const NEXT_PASS_AFTER: Duration = Duration::from_secs(1);
 /// Passes that must fail to read a value before it may be given up.
-const RESCUE_PASSES_MIN: u32 = 2;
+const INDEX_PASSES_MIN: u32 = 2;
 
 /// The state of compaction.
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
     segment: Option<(PinnedLog, Stage)>,
     /// While records have lost their value: the pass that requests their repair.
-    lost: Option<Rescue>,
+    lost: Option<IndexPass>,
     /// The bytes that compaction may read while entries are waiting to be written.
     credit_bytes: usize,
 }
@@ -42,13 +42,13 @@ pub(super) struct Cleaner {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Reading(Locator),
-    Rescuing(Rescue),
+    ScanningIndex(IndexPass),
     Done,
 }
 
 /// One pass over the index.
 #[derive(Clone, Copy, Debug, Default)]
-struct Rescue {
+struct IndexPass {
     not_before: Instant,
     next: (u16, Cursor),
     earlier_passes: u32,
@@ -115,16 +115,18 @@ impl Cleaner {
         let Some((segment, stage)) = &mut self.segment else { return Step::Nothing };
         *stage = match *stage {
             Stage::Reading(at) => parts.copy_live(segment, at, read),
-            Stage::Rescuing(rescue) if now < rescue.not_before => return Step::Nothing,
-            Stage::Rescuing(rescue) => {
+            Stage::ScanningIndex(pass) if now < pass.not_before => return Step::Nothing,
+            Stage::ScanningIndex(pass) => {
                 let slot = segment.location(segment.range().start).slot;
                 parts.log.note_failed_read(slot);
-                let gives_up = RESCUE_PASSES_MIN <= rescue.earlier_passes && writer.is_compaction_urgent();
+                let gives_up = INDEX_PASSES_MIN <= pass.earlier_passes && writer.is_compaction_urgent();
                 if gives_up {
                     writer.note_lost_values(parts.log, true);
-                    self.lost = Some(Rescue::after(now, &rescue));
+                    self.lost = Some(IndexPass::following(now, &pass));
                 }
-                parts.rescue(now, slot, rescue, gives_up, read).map_or(Stage::Done, Stage::Rescuing)
+                parts
+                    .relocate_by_index(now, slot, pass, gives_up, read)
+                    .map_or(Stage::Done, Stage::ScanningIndex)
             }
             Stage::Done => Stage::Done,
         };
@@ -135,17 +137,17 @@ impl Cleaner {
 
     /// Reports the lost values again, until repairs, overwrites and deletes have left none.
     fn follow_lost(&mut self, now: Instant, parts: &Parts<'_>, writer: &mut Writer) {
-        let Some(rescue) = self.lost.filter(|rescue| rescue.not_before <= now) else { return };
+        let Some(pass) = self.lost.filter(|pass| pass.not_before <= now) else { return };
         let read: ReadSlot<'_> = &mut |_, _, _| Err(std::io::ErrorKind::NotFound.into());
-        self.lost = parts.rescue(now, Location::LOST.slot, rescue, false, read);
+        self.lost = parts.relocate_by_index(now, Location::LOST.slot, pass, false, read);
         writer.note_lost_values(parts.log, self.lost.is_some());
     }
 }
 
-impl Rescue {
-    fn after(now: Instant, earlier: &Self) -> Self {
+impl IndexPass {
+    fn following(now: Instant, earlier: &Self) -> Self {
         Self {
-            not_before: now + RESCUE_AGAIN_AFTER,
+            not_before: now + NEXT_PASS_AFTER,
             earlier_passes: earlier.earlier_passes + 1,
             ..Self::default()
         }
@@ -162,7 +164,7 @@ impl Parts<'_> {
         let mut reader = PinnedReader::new(segment, read).correcting();
         while reader.has_batch_of(at) || reader.read_bytes() < STEP_BYTES {
             let Some((entry, next)) = reader.entry(at) else {
-                return Stage::Rescuing(Rescue::default());
+                return Stage::ScanningIndex(IndexPass::default());
             };
             if let Some((partition, key, record)) = entry.as_ref().and_then(|entry| self.record_of(entry)) {
                 self.tiered.relog(partition, &key, &record, segment.location(at));
@@ -176,22 +178,23 @@ impl Parts<'_> {
     }
 
     /// Continues a pass. Returns what is left to do, or `None` if no record points into the slot any more.
-    fn rescue(
+    fn relocate_by_index(
         &self,
         now: Instant,
         slot: u32,
-        mut rescue: Rescue,
+        mut pass: IndexPass,
         gives_up: bool,
         read: ReadSlot<'_>,
-    ) -> Option<Rescue> {
+    ) -> Option<IndexPass> {
         let (mut cold_values, mut bytes, start) = (Vec::new(), Vec::new(), self.log.end());
-        for _ in (0..RESCUE_PAGES_PER_STEP).take_while(|_| self.log.end() < start + STEP_BYTES as u64) {
+        for _ in (0..INDEX_PAGES_PER_STEP).take_while(|_| self.log.end() < start + STEP_BYTES as u64) {
             if self.replica.has_many_unreadable() && !gives_up {
-                rescue.not_before = now + REPAIR_PAUSE;
+                pass.not_before = now + REPAIR_PAUSE;
                 break;
             }
-            let partition = rescue.next.0;
-            let next = self.tiered.rescue(rescue.next, (slot, rescue.earlier_passes == 0), &mut cold_values);
+            let partition = pass.next.0;
+            let next =
+                self.tiered.relocate_by_index(pass.next, (slot, pass.earlier_passes == 0), &mut cold_values);
             for (key, cold) in cold_values.drain(..) {
                 let mut may_recover = false;
                 let read: ReadSlot<'_> = &mut |slot, at, bytes| {
@@ -201,15 +204,15 @@ impl Parts<'_> {
                     Ok(Some(record)) => self.tiered.relog(partition, &key, &record, cold.entry),
                     Ok(None) => {}
                     Err(_) if gives_up && !may_recover => self.give_up(partition, &key, &cold),
-                    Err(_) => rescue.has_unreadable = true,
+                    Err(_) => pass.has_unreadable = true,
                 }
             }
-            rescue.next = (partition + u16::from(next.is_none()), next.unwrap_or_default());
-            if rescue.next.0 == self.view.partitions() {
-                return rescue.has_unreadable.then(|| Rescue::after(now, &rescue));
+            pass.next = (partition + u16::from(next.is_none()), next.unwrap_or_default());
+            if pass.next.0 == self.view.partitions() {
+                return pass.has_unreadable.then(|| IndexPass::following(now, &pass));
             }
         }
-        Some(rescue)
+        Some(pass)
     }
 
     /// Detaches an unreadable value from its slot.

@@ -66,7 +66,7 @@ pub struct Coordinator {
     /// The writes in `groups`. They count toward `pending_max`.
     grouped_writes: CachePadded<AtomicUsize>,
     chains: chain::ChainIndex,
-    leads: leadership::Leads,
+    leaderships: leadership::Leaderships,
     handovers: handover::Handovers,
     /// Time until a replica acknowledges a write.
     pub(super) usual_ack: CachePadded<UsualDuration>,
@@ -101,7 +101,7 @@ impl Coordinator {
             groups: Pending::new(pending_max, seed),
             grouped_writes: CachePadded::default(),
             chains: chain::ChainIndex::default(),
-            leads: leadership::Leads::new(partitions),
+            leaderships: leadership::Leaderships::new(partitions),
             handovers: handover::Handovers::default(),
             usual_ack: CachePadded::default(),
         }
@@ -235,9 +235,9 @@ impl Coordinator {
             + self.completion_checks.len()
     }
 
-    /// Drops the leads and completion checks from before this node was fenced.
+    /// Drops the leaderships and completion checks from before this node was fenced.
     pub(super) fn abandon(&self, turn: &mut Turn<'_>) {
-        self.abandon_leads();
+        self.abandon_leaderships();
         self.completion_checks.drain().iter().for_each(|op| self.give_up(turn, op));
     }
 }

@@ -103,7 +103,7 @@ impl FrontEnd {
         let waited = turn.now.since(received_at);
         match (ops, batch) {
             ([op], None) => self.start(turn, op, waited),
-            (_, batch) => self.start_slice(turn, ops, waited, batch),
+            (_, batch) => self.start_op_list(turn, ops, waited, batch),
         }
     }
 

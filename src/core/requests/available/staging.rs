@@ -1,4 +1,4 @@
-//! Walks through a slice of operations, prefetching the keys of each stage.
+//! Walks through a list of operations, prefetching the keys of each stage.
 //!
 //! Invariant: the operations for one key start in order. Once one is declined, so are the rest.
 

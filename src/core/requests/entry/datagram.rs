@@ -1,4 +1,4 @@
-//! A client's datagram. A single request is a slice of one operation, without an allocation or a table entry.
+//! A client's datagram. A single request is a list of one operation, without an allocation or a table entry.
 
 use super::{NodeRequest, Requests};
 use crate::cluster::Turn;

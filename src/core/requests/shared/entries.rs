@@ -1,4 +1,4 @@
-//! Encodes the entries of a slice once, and sends each member those that concern it.
+//! Encodes the entries of an operation list once, and sends each member those that concern it.
 
 use super::batch::places_in;
 use super::targets::GroupTarget;
@@ -7,7 +7,7 @@ use crate::cluster::Turn;
 use crate::peer::Message;
 use smallvec::SmallVec;
 
-/// The first allocation, which holds the entries of a typical slice.
+/// The first allocation, which holds the entries of a typical operation list.
 const INITIAL_BYTES: usize = 8 * 1024;
 
 /// Encoded entries of one kind of message.

@@ -138,14 +138,14 @@ impl Tiered {
     /// Compacts a log slot that cannot be read, one page of a partition at a time. Appends the slot's hot values again,
     /// and also its resident records if the flag is set. Adds its cold values to `cold`. Returns where to continue, or
     /// `None` at the end.
-    pub fn rescue(
+    pub fn relocate_by_index(
         &self,
         (partition, cursor): (u16, Cursor),
         slot_and_with_residents: (u32, bool),
         cold: &mut Vec<(Key, ColdValue)>,
     ) -> Option<Cursor> {
         let (shard, slot) = self.ram.place(partition);
-        shard.lock().rescue((slot, cursor), slot_and_with_residents, cold)
+        shard.lock().relocate_by_index((slot, cursor), slot_and_with_residents, cold)
     }
 
     /// The cache fills all free memory, so it must shrink when the indexes, hints or the reply cache grow.

@@ -1,7 +1,8 @@
 //! Detects lost GSO bursts from client retries, because clients cannot be probed.
 //!
-//! A reply that has left in a burst is sent singly when its request comes again. Each host also has one *trial* at a time: a burst
-//! that counts as lost if it is retried. After several losses in a row, the next trial is a *control*, which is sent singly at once.
+//! A reply that has left in a burst is sent singly when its request comes again. Each host also has one *sample* at a time:
+//! a burst that counts as lost if it is retried. After several losses in a row, the next sample is a *control*, which is
+//! sent singly at once.
 //! If that is not retried, GSO is at fault, and not the network or an impatient client.
 //!
 //! Invariant: memory is constant, and so is the work for a burst while no client retries.
@@ -17,13 +18,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The size of the host table. A host has one slot for short bursts and one for long ones; colliding hosts share slots.
 const SLOTS: usize = u32::BITS as usize;
-/// How many recent bursts a slot remembers besides its trial.
+/// How many recent bursts a slot remembers besides its sample.
 const RECENT_MAX: usize = 64;
-/// A trial burst counts as delivered if the client does not retry within this time.
+/// A sampled burst counts as delivered if the client does not retry within this time.
 const RETRIED_WITHIN: Duration = Duration::from_millis(1_500);
-/// The pause after a lost trial, so that one overflow of a buffer counts once.
-const TRIAL_GAP: Duration = Duration::from_millis(100);
-/// How many trials in a row must be lost before a control is sent without GSO.
+/// The pause after a lost sample, so that one overflow of a buffer counts once.
+const SAMPLE_GAP: Duration = Duration::from_millis(100);
+/// How many samples in a row must be lost before a control is sent without GSO.
 const LOSSES_MIN: u32 = 6;
 /// Replaces [`LOSSES_MIN`] for a host that loses single datagrams too.
 const LOSSY_LOSSES_MIN: u32 = 24;
@@ -40,7 +41,7 @@ pub(super) struct Retries {
     slots: [Mutex<Host>; SLOTS],
     /// A bit for each slot that has seen a retry lately.
     suspects: AtomicU32,
-    /// The digest of a suspect's trial, or 0. It is looked for in all replies, since its retry need not end a burst.
+    /// The digest of a suspect's sample, or 0. It is looked for in all replies, since its retry need not end a burst.
     awaited: AtomicU32,
     /// Until this time, in nanoseconds, retries do not count as lost bursts; see [`Link::excuse_bursts`].
     excused_until: AtomicU64,
@@ -51,15 +52,15 @@ struct Host {
     /// A direct-mapped cache of recent bursts: the request's digest, and whether it was retried. Empty until the first
     /// burst.
     recent: Vec<(Digest, bool)>,
-    trial: Option<Trial>,
-    next_trial_at: Instant,
+    sample: Option<Sample>,
+    next_sample_at: Instant,
     losses: u32,
     suspect_until: Instant,
     lossy_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Trial {
+struct Sample {
     digest: Digest,
     to: SocketAddr,
     ends_at: Instant,
@@ -70,9 +71,9 @@ impl Host {
     /// Records a burst to this host. Returns whether to send it as single datagrams, because of a retry or a control.
     fn on_burst(&mut self, now: Instant, to: SocketAddr, digest: Digest) -> bool {
         self.recent.resize(RECENT_MAX, (0, false));
-        let is_trial = self.end_trial(now, digest);
+        let is_sample = self.end_sample(now, digest);
         let entry = &mut self.recent[digest as usize % RECENT_MAX];
-        let is_retry = is_trial || entry.0 == digest;
+        let is_retry = is_sample || entry.0 == digest;
         if std::mem::replace(entry, (digest, is_retry)) == (digest, true) {
             self.lossy_until = now + REMEMBERED_FOR;
         }
@@ -80,34 +81,34 @@ impl Host {
             self.suspect_until = now + REMEMBERED_FOR;
             return true;
         }
-        self.expire_trial(now);
-        if self.trial.is_none() && self.next_trial_at <= now {
+        self.expire_sample(now);
+        if self.sample.is_none() && self.next_sample_at <= now {
             let is_control =
                 (if now < self.lossy_until { LOSSY_LOSSES_MIN } else { LOSSES_MIN }) <= self.losses;
-            self.trial = Some(Trial { digest, to, ends_at: now + RETRIED_WITHIN, is_control });
+            self.sample = Some(Sample { digest, to, ends_at: now + RETRIED_WITHIN, is_control });
         }
-        self.trial.is_some_and(|trial| trial.is_control)
+        self.sample.is_some_and(|sample| sample.is_control)
     }
 
-    /// If `digest` is that of the current trial, counts the trial as lost and returns `true`.
-    fn end_trial(&mut self, now: Instant, digest: Digest) -> bool {
-        let Some(trial) = self.trial.take_if(|trial| trial.digest == digest) else { return false };
-        (self.losses, self.next_trial_at) = (self.losses + 1, now + TRIAL_GAP);
-        if trial.is_control {
+    /// If `digest` is that of the current sample, counts the sample as lost and returns `true`.
+    fn end_sample(&mut self, now: Instant, digest: Digest) -> bool {
+        let Some(sample) = self.sample.take_if(|sample| sample.digest == digest) else { return false };
+        (self.losses, self.next_sample_at) = (self.losses + 1, now + SAMPLE_GAP);
+        if sample.is_control {
             (self.losses, self.lossy_until) = (0, now + REMEMBERED_FOR);
         }
         true
     }
 
-    /// Ends a trial that was not retried in time, and resets the loss count. A control is left for [`Retries::review`].
-    fn expire_trial(&mut self, now: Instant) {
-        if self.trial.take_if(|trial| trial.ends_at <= now && !trial.is_control).is_some() {
+    /// Ends a sample that was not retried in time, and resets the loss count. A control is left for [`Retries::review`].
+    fn expire_sample(&mut self, now: Instant) {
+        if self.sample.take_if(|sample| sample.ends_at <= now && !sample.is_control).is_some() {
             self.losses = 0;
         }
     }
 
     fn is_suspect(&self, now: Instant) -> bool {
-        now < self.suspect_until || (0 < self.losses && self.trial.is_some())
+        now < self.suspect_until || (0 < self.losses && self.sample.is_some())
     }
 }
 
@@ -123,22 +124,22 @@ impl Retries {
         let mut host = self.slots[slot].lock();
         let is_single = host.on_burst(now, burst.to, digest);
         if now.as_nanos() < self.excused_until.load(Relaxed) {
-            (host.trial, host.losses) = (None, 0);
+            (host.sample, host.losses) = (None, 0);
         }
         if host.is_suspect(now) {
             self.suspects.fetch_or(1 << slot, Relaxed);
-            if host.trial.is_some_and(|trial| trial.digest == digest) {
+            if host.sample.is_some_and(|sample| sample.digest == digest) {
                 self.awaited.store(digest, Relaxed);
             }
         }
         is_single
     }
 
-    /// Checks whether a reply that does not end a burst answers a retry of the awaited trial.
+    /// Checks whether a reply that does not end a burst answers a retry of the awaited sample.
     fn on_reply(&self, now: Instant, digest: Digest) {
         if self.awaited.load(Relaxed) == digest {
             self.awaited.store(0, Relaxed);
-            self.suspect_slots().for_each(|slot| _ = self.slots[slot].lock().end_trial(now, digest));
+            self.suspect_slots().for_each(|slot| _ = self.slots[slot].lock().end_sample(now, digest));
         }
     }
 
@@ -147,21 +148,21 @@ impl Retries {
         (0..SLOTS).filter(move |slot| suspects & 1 << slot != 0)
     }
 
-    /// Expires trials. Returns a client that has lost its bursts but received the control, which shows that GSO is at
+    /// Expires samples. Returns a client that has lost its bursts but received the control, which shows that GSO is at
     /// fault.
     pub(super) fn review(&self, now: Instant) -> Option<SocketAddr> {
         let mut stale = self.awaited.load(Relaxed);
         for slot in self.suspect_slots() {
             let mut host = self.slots[slot].lock();
-            host.expire_trial(now);
-            match host.trial {
+            host.expire_sample(now);
+            match host.sample {
                 Some(control) if control.ends_at <= now => return Some(control.to),
-                Some(trial) if trial.digest == stale => stale = 0,
+                Some(sample) if sample.digest == stale => stale = 0,
                 _ if !host.is_suspect(now) => _ = self.suspects.fetch_and(!(1 << slot), Relaxed),
                 _ => {}
             }
         }
-        // A worker may have begun another trial meanwhile.
+        // Keep the digest if a worker has stored that of a newer sampled burst meanwhile.
         let _ = self.awaited.compare_exchange(stale, 0, Relaxed, Relaxed);
         None
     }
@@ -249,7 +250,7 @@ mod tests {
     /// The seconds until a verdict, within an hour. `is_retried` gets the attempt and whether its reply was sent singly.
     fn check(retries: &Retries, mut is_retried: impl FnMut(u32, bool) -> bool) -> Option<u32> {
         (1..36_000).find_map(|request| {
-            let now = Instant::ZERO + TRIAL_GAP * request;
+            let now = Instant::ZERO + SAMPLE_GAP * request;
             (0..4).find(|attempt| !is_retried(*attempt, retries.on_burst(now, burst(), request)));
             retries.review(now).map(|_| request / 10)
         })
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn excess_bursts_replace_older_ones_but_not_the_trial() {
+    fn excess_bursts_replace_older_ones_but_not_the_sample() {
         let (retries, last) = (Retries::default(), RECENT_MAX as u32 + 2);
         let is_retry = |digest| retries.on_burst(Instant::ZERO, burst(), digest);
         assert!(!(1..=last).any(is_retry));

@@ -5,7 +5,7 @@
 //! elsewhere. It then queries the other holders. The query also carries [memory reservations](super::reservation). In steady
 //! state only the update of a sibling set sends one. A write also waits here for a [handover](super::handover).
 //! A member that answers has released its [witnessed](super::fast_path) copy, so a wide-area refusal needs a check too.
-//! A coordinator [in doubt](super::read_before_write) about the key reads it in the same round trip.
+//! A coordinator that must [read before the write](super::read_before_write) does so in the same round trip.
 //!
 //! Invariant: a checked request executes as new only if every queried member has no record of it or has timed out.
 //!
@@ -116,7 +116,7 @@ impl Coordinator {
         reservation: Reservation,
         records: Option<Box<RecordCheck>>,
     ) {
-        let (others, room, needs_lead) =
+        let (others, room, needs_leadership) =
             (members_to_query(turn, mutation), reservation.room(), permit.is_none());
         let token = self.completion_checks.token_for(turn.outbox);
         // The check releases the witnesses, so a delayed first attempt can no longer rely on them.
@@ -150,8 +150,8 @@ impl Coordinator {
             + farthest.unwrap_or_default()
             + self.slowness(arrival.waited, arrival.hops);
         self.completion_checks.insert(token, Instant::FAR, op);
-        if needs_lead {
-            self.await_lead(turn, mutation.partition, token);
+        if needs_leadership {
+            self.await_leadership(turn, mutation.partition, token);
         }
         // Only a valid turn sets the timer. After a stall the check would time out at once, as if no member had a record.
         let arm = |_: &mut _| {
@@ -344,7 +344,7 @@ impl Coordinator {
             return self.resume_write(turn, arrival, &mutation);
         }
         let permit = check.permit.clone().expect("the check of a new mutation waits for its permit");
-        let Some(reservation) = self.resolve_doubt(turn, check, arrival, &mutation, &permit) else { return };
+        let Some(reservation) = self.finish_reading(turn, check, arrival, &mutation, &permit) else { return };
         let start = if check.witnesses.is_empty() { Start::Checked } else { Start::PartlyChecked };
         if matches!(reservation, Reservation::Refused) {
             return self.refuse_space(turn, arrival, &mutation, None, start);
@@ -353,7 +353,7 @@ impl Coordinator {
     }
 
     /// Returns the reservation of a mutation that may be evaluated now. Any other is checked again, forwarded or dropped.
-    fn resolve_doubt(
+    fn finish_reading(
         &self,
         turn: &mut Turn<'_>,
         check: &CompletionCheck,
@@ -362,7 +362,7 @@ impl Coordinator {
         permit: &Permit,
     ) -> Option<Reservation> {
         let Some(mut records) = check.records.clone() else {
-            // The check may have begun before this node had the lead.
+            // The check may have begun before this node had the leadership.
             if (self.follows_failover(turn.now, permit, &mutation.change)
                 || self.may_lack_value(turn, mutation))
                 && let records @ Some(_) = self.begin_reading(turn, mutation, permit)

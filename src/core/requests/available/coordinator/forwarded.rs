@@ -1,4 +1,4 @@
-//! Mutations that another member has forwarded, alone or as a part of its slice.
+//! Mutations that another member has forwarded, alone or as a part of its operation list.
 //!
 //! Invariant: a forwarded mutation that joins no write group is handled as if it had arrived alone.
 

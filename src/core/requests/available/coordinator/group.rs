@@ -1,4 +1,4 @@
-//! Write groups: the writes of one slice, replicated with one pending entry and one frame per replica and MTU.
+//! Write groups: the writes of one operation list, replicated with one pending entry and one frame per replica and MTU.
 //!
 //! A group covers only holders that answer; [`super::grouping`] decides what joins one. At the first refusal or timeout it
 //! is split into ordinary [`WriteOp`]s, which retransmit and store hints.

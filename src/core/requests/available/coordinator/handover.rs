@@ -1,8 +1,8 @@
-//! Moves the [lead](super::leadership) of a partition between members, by mutual exclusion (Ricart and Agrawala, 1981).
+//! Moves the [leadership](super::leadership) of a partition between members, by mutual exclusion (Ricart and Agrawala, 1981).
 //!
 //! A holder that gets a write and does not lead asks all other holders. Each stops leading, and answers when its own writes are
-//! complete. Of two concurrent requests the earlier one goes first. A lead is kept until another member asks for it, so a stable
-//! cluster sends nothing.
+//! complete. Of two concurrent requests the earlier one goes first. Leadership is kept until another member asks for it, so
+//! a stable cluster sends nothing.
 //!
 //! Invariant: members that reach each other never order writes of one partition at the same time, whatever their views are.
 //!
@@ -45,7 +45,7 @@ struct State {
     own_requests: BTreeMap<u16, LeadershipRequest>,
     /// The unanswered requests of other members: the serial number for each partition and member.
     requests: BTreeMap<(u16, MemberId), u64>,
-    /// For each member, the partitions whose lead this node took without that member's answer.
+    /// For each member, the partitions whose leadership this node took without that member's answer.
     skipped: VecMap<MemberId, PartitionSet>,
     /// The layout, and whether it was settled, under which this node has asked to lead all partitions of which it is the
     /// first replica.
@@ -76,7 +76,7 @@ impl State {
 impl Coordinator {
     /// Calls [`Self::on_permit`] as soon as this node leads the partition. Does nothing in an expired turn.
     #[cold]
-    pub(super) fn await_lead(&self, turn: &mut Turn<'_>, partition: u16, token: Token) {
+    pub(super) fn await_leadership(&self, turn: &mut Turn<'_>, partition: u16, token: Token) {
         self.change_handovers(turn, |turn, state| {
             let serial = state.next_serial(turn.now);
             state
@@ -95,7 +95,7 @@ impl Coordinator {
         others.extend(self.shared.holders(turn, partition).as_slice().iter().map(|holder| holder.member));
         // Another worker may just have ended a request for leadership.
         let must_ask =
-            !self.leads.has(partition) && !inject!(self.shared.replica, coordinators_do_not_hand_over);
+            !self.leaderships.has(partition) && !inject!(self.shared.replica, coordinators_do_not_hand_over);
         let waiting = others
             .into_iter()
             .filter(|other| must_ask && *other != view.me())
@@ -109,13 +109,14 @@ impl Coordinator {
         }
     }
 
-    /// Asks to lead the partitions of which this node is the first replica before a write needs them, and ends outdated leads.
-    pub(crate) fn review_leads(&self, turn: &mut Turn<'_>) {
+    /// Asks to lead the partitions of which this node is the first replica before a write needs them, and ends outdated
+    /// leaderships.
+    pub(crate) fn review_leaderships(&self, turn: &mut Turn<'_>) {
         self.change_handovers(turn, |turn, state| {
             state.skipped.retain(|member, partitions| {
                 let is_back = self.can_answer(turn, *member);
                 if is_back {
-                    partitions.iter().for_each(|partition| _ = self.leads.release(partition));
+                    partitions.iter().for_each(|partition| _ = self.leaderships.release(partition));
                     state.reviewed = None;
                 }
                 !is_back && turn.view.index_of(*member).is_some()
@@ -131,10 +132,13 @@ impl Coordinator {
             state.reviewed = layout;
             let (serial, mut requested) = (state.next_serial(turn.now), Vec::new());
             for partition in 0..view.partitions() {
-                match (self.leads.has(partition), view.replicas_of(partition).first() == Some(&view.me())) {
+                match (
+                    self.leaderships.has(partition),
+                    view.replicas_of(partition).first() == Some(&view.me()),
+                ) {
                     // Later requests will not ask this node.
                     (true, false) if !view.is_replica_of(partition, view.me()) => {
-                        _ = self.leads.release(partition)
+                        _ = self.leaderships.release(partition)
                     }
                     (false, true) if self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder) => {
                         state
@@ -205,10 +209,10 @@ impl Coordinator {
     }
 
     /// Other members may have taken over while this node was paused or isolated.
-    pub(super) fn abandon_leads(&self) {
+    pub(super) fn abandon_leaderships(&self) {
         let state = &mut *self.handovers.state.lock();
         *state = State { serial: state.serial, ..State::default() };
-        self.leads.release_all();
+        self.leaderships.release_all();
     }
 
     fn can_answer(&self, turn: &Turn<'_>, member: MemberId) -> bool {
@@ -251,7 +255,7 @@ impl Coordinator {
         }
     }
 
-    /// Resends a request, or takes the lead once no answer is awaited. The waiting writes get their permits before the
+    /// Resends a request, or takes the leadership once no answer is awaited. The waiting writes get their permits before the
     /// next member can take over, so every handover makes progress.
     fn advance_request(
         &self,
@@ -279,7 +283,8 @@ impl Coordinator {
         }
         turn.outbox.count(Metric::Handovers);
         let is_failover = self.is_failover(turn, partition, request);
-        let permit = self.leads.acquire(partition, turn.now + self.shared.settings.reply_window, is_failover);
+        let permit =
+            self.leaderships.acquire(partition, turn.now + self.shared.settings.reply_window, is_failover);
         permits.extend(request.writes.iter().map(|token| (*token, permit.clone())));
         state.own_requests.remove(&partition);
     }
@@ -308,7 +313,8 @@ impl Coordinator {
             .map(|request| (request.serial, turn.view.member(turn.view.me()).id));
         let may_answer = |(_, member): &(u16, MemberId), serial: &mut u64| {
             own.is_none_or(|own| (*serial, *member) < own)
-                && (self.leads.hand_over(partition) || inject!(self.shared.replica, handovers_do_not_drain))
+                && (self.leaderships.hand_over(partition)
+                    || inject!(self.shared.replica, handovers_do_not_drain))
         };
         let range = (partition, MemberId(0))..=(partition, MemberId(u64::MAX));
         for ((_, member), serial) in state.requests.extract_if(range, may_answer) {

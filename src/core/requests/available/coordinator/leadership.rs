@@ -1,27 +1,27 @@
 //! The partitions that this node leads, which means that it may order their writes, and the writes that it has in flight.
 //!
-//! Invariant: once [`Leads::release`] has reported a partition as drained, no write has or gets a permit for it.
+//! Invariant: once [`Leaderships::release`] has reported a partition as drained, no write has or gets a permit for it.
 
 use crate::time::Instant;
 use crossbeam_utils::atomic::AtomicCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-/// The lead of each partition. Its reference count tells how many permits there are.
+/// The leadership of each partition. Its reference count tells how many permits there are.
 #[derive(Debug)]
-pub(super) struct Leads(Box<[Permit]>);
+pub(super) struct Leaderships(Box<[Permit]>);
 
 /// The right to order one write. The write keeps its permit until all its holders have answered.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Permit(Arc<Lead>);
+pub(super) struct Permit(Arc<Leadership>);
 
 #[derive(Debug, Default)]
-struct Lead {
+struct Leadership {
     is_held: AtomicBool,
     /// Until when clients may retry what a member executed after this node had handed over to it.
     retries_until: AtomicCell<Instant>,
     /// Until when clients may retry a write that a failed leader has left unfinished.
-    in_doubt_until: AtomicCell<Instant>,
+    read_first_until: AtomicCell<Instant>,
 }
 
 impl Permit {
@@ -33,12 +33,12 @@ impl Permit {
 
     /// Whether other holders may have writes of a failed leader that have not reached this node.
     #[inline]
-    pub(super) fn is_in_doubt(&self, now: Instant) -> bool {
-        now < self.0.in_doubt_until.load()
+    pub(super) fn must_read_first(&self, now: Instant) -> bool {
+        now < self.0.read_first_until.load()
     }
 }
 
-impl Leads {
+impl Leaderships {
     pub(super) fn new(partitions: usize) -> Self {
         Self((0..partitions).map(|_| Permit::default()).collect())
     }
@@ -61,7 +61,7 @@ impl Leads {
         let permit = &self.0[usize::from(partition)];
         let _ = permit.0.retries_until.compare_exchange(Instant::FAR, retries_until);
         if is_failover {
-            permit.0.in_doubt_until.store(retries_until);
+            permit.0.read_first_until.store(retries_until);
         }
         permit.0.is_held.store(true, Ordering::Release);
         permit
@@ -69,10 +69,10 @@ impl Leads {
 
     /// Stops leading a partition. Returns whether its writes have drained.
     pub(super) fn release(&self, partition: u16) -> bool {
-        let Permit(lead) = &self.0[usize::from(partition)];
-        lead.is_held.store(false, Ordering::Release);
+        let Permit(leadership) = &self.0[usize::from(partition)];
+        leadership.is_held.store(false, Ordering::Release);
         fence(Ordering::SeqCst);
-        Arc::strong_count(lead) == 1
+        Arc::strong_count(leadership) == 1
     }
 
     /// Stops leading a partition so that another member can take over. Returns whether its writes have drained.
@@ -84,6 +84,6 @@ impl Leads {
     }
 
     pub(super) fn release_all(&self) {
-        self.0.iter().for_each(|Permit(lead)| lead.is_held.store(false, Ordering::Release));
+        self.0.iter().for_each(|Permit(leadership)| leadership.is_held.store(false, Ordering::Release));
     }
 }

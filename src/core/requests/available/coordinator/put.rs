@@ -1,8 +1,8 @@
 //! A mutation at its coordinator: admission control, execution, the choice of frames, and the reply.
 //!
-//! A write first waits for whatever it lacks: the [lead](super::leadership) of its partition, the other holders' [completion
-//! records](super::completion), the key's [newest record](super::read_before_write), and [space](super::reservation). Once
-//! it is stored, it is final.
+//! A write first waits for whatever it lacks: the [leadership](super::leadership) of its partition, the other holders'
+//! [completion records](super::completion), the key's [newest record](super::read_before_write), and
+//! [space](super::reservation). Once it is stored, it is final.
 //!
 //! Invariant: the frames are chosen after evaluation, by what was stored.
 
@@ -68,15 +68,15 @@ impl Coordinator {
         }
         let (partition, holders) = (mutation.partition, mutation.holders);
         let reservation = self.reserve(turn, arrival, &mutation.change, verdict);
-        let permit = self.leads.permit(partition);
+        let permit = self.leaderships.permit(partition);
         let may_have_missed = self.took_over_recently(turn, partition)
             || self.holder.may_have_missed_requests(turn, partition, holders);
         // Without a reservation, the evaluation itself finds out that the key is missing.
-        if let Some(lead) = &permit
+        if let Some(leadership) = &permit
             && (may_have_missed
-                || self.follows_failover(turn.now, lead, &mutation.change)
+                || self.follows_failover(turn.now, leadership, &mutation.change)
                 || (!matches!(reservation, Reservation::NotNeeded) && self.may_lack_value(turn, mutation)))
-            && let records @ Some(_) = self.begin_reading(turn, mutation, lead)
+            && let records @ Some(_) = self.begin_reading(turn, mutation, leadership)
         {
             return self.check_completion(turn, arrival, mutation, permit, reservation, records);
         }

@@ -1,10 +1,12 @@
-//! A coordinator in doubt reads before it evaluates. See "Reading before a write" in docs/internals/replication.md.
+//! A coordinator that may lack a key's newest record reads before it evaluates. See "Reading before a write" in
+//! docs/internals/replication.md.
 //!
 //! A condition, and the status of a REMOVE, depend on the key's newest record. The coordinator may lack that after a failover, or
 //! if its copy has a gap. Its [completion check](super::completion) then also asks each holder for a
 //! [newer record](crate::requests::available::holder::records), and stores it. If that fails, the holder coordinates instead.
 //!
-//! Invariant: the queries are sent under the lead, and a condition is evaluated only when every available holder has answered.
+//! Invariant: the queries are sent under the leadership, and a condition is evaluated only when every available holder has
+//! answered.
 //!
 //! A REMOVE does not insist on the answers, because it deletes the key whatever they are. A replica of an earlier release gets an
 //! ordinary read, which tells nothing about its coverage or its witnessed writes.
@@ -115,7 +117,7 @@ impl Coordinator {
     /// Whether a change depends on a record that a failed coordinator may have left at other holders only.
     #[inline]
     pub(super) fn follows_failover(&self, now: Instant, permit: &Permit, change: &Change<'_>) -> bool {
-        change.depends_on_record() && permit.is_in_doubt(now)
+        change.depends_on_record() && permit.must_read_first(now)
     }
 
     /// Whether a change that has found `held` depends on a value that may be in a gap of this copy.
@@ -166,7 +168,8 @@ impl Coordinator {
         // No condition is evaluated while a witnessed write is left here.
         self.holder.follow_leader(turn, view.me(), &key);
         // A failed coordinator may have sent a write to one fallback replica for each replica that did not acknowledge it.
-        let fallbacks = if permit.is_in_doubt(turn.now) { view.replicas_of(partition).len() - 1 } else { 0 };
+        let fallbacks =
+            if permit.must_read_first(turn.now) { view.replicas_of(partition).len() - 1 } else { 0 };
         let others = holders
             .iter()
             .map(|holder| holder.member)
@@ -223,13 +226,13 @@ impl Coordinator {
     pub(crate) fn on_legacy_record(&self, turn: &mut Turn<'_>, sender: Sender, message: &Message<'_>) {
         let Message::ReadRecord { token, unknown, version, value, form } = *message else { return };
         let token = token & !LEGACY_QUERY_BIT;
-        let Some(key) = self.key_in_doubt(token) else { return };
+        let Some(key) = self.key_being_read(token) else { return };
         let write = Write { key, version, value, form, request: RequestKey(0) };
         let coverage = if unknown { Coverage::Stale } else { Coverage::Partial };
         self.on_record(turn, sender, &Message::Record { token, coverage, write });
     }
 
-    fn key_in_doubt(&self, token: Token) -> Option<Key> {
+    fn key_being_read(&self, token: Token) -> Option<Key> {
         self.completion_checks
             .update(token, |op| (Disposition::Keep, op.records.as_ref().map(|it| it.key)))?
             .0
@@ -242,7 +245,7 @@ impl Coordinator {
         if record.form.is_siblings() && self.holder.parks_merge(turn, sender, message, record) {
             return;
         }
-        if self.key_in_doubt(token) != Some(record.key) {
+        if self.key_being_read(token) != Some(record.key) {
             return self.holder.on_record_for_witness(turn, sender.member, token, record);
         }
         // A conditional REMOVE in flight has no tombstone here yet, so the value would come back. The query is retried.

@@ -30,7 +30,7 @@ use violet_client::{Key, Response, Status};
 impl FrontEnd {
     /// Starts the operations of one batch or connection.
     #[inline(never)]
-    pub(super) fn start_slice(
+    pub(super) fn start_op_list(
         &self,
         turn: &mut Turn<'_>,
         ops: &[Op<'_>],
@@ -89,13 +89,13 @@ impl FrontEnd {
         &self,
         turn: &mut Turn<'_>,
         op: &Op<'_>,
-        slice: &[Op<'_>],
+        op_list: &[Op<'_>],
         value: &mut Vec<u8>,
         reads: &mut ReadGrouping<'_>,
         replies: &mut Replies,
     ) -> bool {
         if !is_replica(turn, op.partition) {
-            return !is_written(op, slice) && reads.try_fetch(turn, &GroupedRead::of(op));
+            return !is_written(op, op_list) && reads.try_fetch(turn, &GroupedRead::of(op));
         }
         if !self.trusts_local_hit(turn, op) {
             return false;
@@ -106,7 +106,7 @@ impl FrontEnd {
                 self.add_miss(turn, replies, &op.client)
             }
             Lookup::Miss { .. } => {
-                return !is_written(op, slice)
+                return !is_written(op, op_list)
                     && reads.try_confirm(turn, &GroupedRead::of(op), turn.view.me());
             }
             Lookup::Cold(_) => return false,
@@ -164,7 +164,7 @@ impl FrontEnd {
 
 /// Whether a batch also writes the key of a read, so that separate groups could reorder the two. A connection never submits both.
 #[inline(never)]
-fn is_written(read: &Op<'_>, slice: &[Op<'_>]) -> bool {
+fn is_written(read: &Op<'_>, op_list: &[Op<'_>]) -> bool {
     matches!(read.client.reply_to, ReplyTo::BatchSlot { .. })
-        && slice.iter().any(|op| op.partition == read.partition && op.client.mutates && op.key == read.key)
+        && op_list.iter().any(|op| op.partition == read.partition && op.client.mutates && op.key == read.key)
 }

@@ -1,4 +1,4 @@
-//! Answers the record queries of a [coordinator in doubt](crate::requests::available::coordinator::read_before_write), and
+//! Answers the record queries of a [read before a write](crate::requests::available::coordinator::read_before_write), and
 //! of witnesses.
 //!
 //! Invariant: a write of a failed coordinator is either part of the answer to its successor, or never accepted here. Otherwise its

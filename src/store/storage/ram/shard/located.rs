@@ -14,8 +14,8 @@ use crate::storage::ram::{LockedShard, Place};
 use crate::storage::{ColdValue, Cursor, Record, Written};
 use violet_client::Key;
 
-/// Bytes of records that [`Shard::rescue`] copies before the lock is released.
-const RESCUED_BYTES_PER_PAGE: usize = 64 << 10;
+/// Bytes of records that [`Shard::relocate_by_index`] copies before the lock is released.
+const RELOCATED_BYTES_PER_PAGE: usize = 64 << 10;
 
 impl Shard {
     /// [`Shard::write`] for `values=disk`. A set cannot be merged with a cold value, and is refused.
@@ -179,8 +179,8 @@ impl Shard {
         }
     }
 
-    /// See [`Tiered::rescue`](crate::storage::ram::Tiered::rescue).
-    pub(in super::super) fn rescue(
+    /// See [`Tiered::relocate_by_index`](crate::storage::ram::Tiered::relocate_by_index).
+    pub(in super::super) fn relocate_by_index(
         &mut self,
         (slot, cursor): (usize, Cursor),
         (log_slot, with_residents): (u32, bool),
@@ -198,7 +198,7 @@ impl Shard {
                 heads.push(head);
                 page_bytes += self.plain_header(head, &header).cost();
             }
-            page_bytes < RESCUED_BYTES_PER_PAGE
+            page_bytes < RELOCATED_BYTES_PER_PAGE
         });
         let mut value = Vec::new();
         for head in heads {
