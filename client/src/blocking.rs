@@ -58,7 +58,7 @@ const REQUEST_OVERHEAD_BYTES_MAX: usize = 128;
 pub const SENDABLE_VALUE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - REQUEST_OVERHEAD_BYTES_MAX;
 
 /// The most unlisted members that one request falls back to.
-const LEARNED_TURNS_MAX: usize = 3;
+const LEARNED_FALLBACKS_MAX: usize = 3;
 
 /// A blocking client of a cluster.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ pub struct Client {
 
 /// The outcome of one request that rotated through several servers.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct AttemptOutcome {
     /// The servers that were asked, in this order.
     pub(crate) asked: Vec<SocketAddr>,
     /// Where the reply came from.
@@ -383,24 +383,24 @@ impl Client {
         // The first retry goes to the same server, because one lost datagram does not justify failover.
         let again = (!others.is_empty()).then_some(first);
         let turns = std::iter::once(first).chain(again).chain(others.iter().copied()).collect();
-        let mut told = self.ask_in_turn(turns, None, operation);
+        let mut outcome = self.ask_in_turn(turns, None, operation);
         self.asked.clear();
-        self.note_asked(&told.asked);
+        self.note_asked(&outcome.asked);
         if self.options.failover && self.list_changes != list_changes {
             others = self.turns();
         }
-        match told.result {
+        match outcome.result {
             Err(Error::TimedOut { .. }) => others.sort_by_key(|server| self.asked.contains(server)),
             // Sending to the servers already tried has failed locally, so retrying them would only waste time.
             Err(Error::Io { .. }) => others.retain(|server| !self.asked.contains(server)),
             _ => others.clear(),
         }
         if !others.is_empty() {
-            told = self.ask_in_turn(others, Some(told), operation);
-            self.note_asked(&told.asked);
+            outcome = self.ask_in_turn(others, Some(outcome), operation);
+            self.note_asked(&outcome.asked);
         }
-        let server = told.asked.last().copied().unwrap_or(first);
-        Ok((server, told.result?))
+        let server = outcome.asked.last().copied().unwrap_or(first);
+        Ok((server, outcome.result?))
     }
 
     /// Remembers servers that were asked, each once.
@@ -449,9 +449,9 @@ impl Client {
     pub(crate) fn ask_in_turn(
         &mut self,
         mut servers: Vec<SocketAddr>,
-        earlier: Option<Told>,
+        earlier: Option<AttemptOutcome>,
         operation: Operation<'_>,
-    ) -> Told {
+    ) -> AttemptOutcome {
         let is_ipv4 = servers[0].is_ipv4();
         servers.retain(|server| server.is_ipv4() == is_ipv4);
         let id = earlier.as_ref().map_or_else(|| self.draw_routed_id(&operation), |earlier| earlier.id);
@@ -469,7 +469,7 @@ impl Client {
         if let Some(earlier) = earlier.filter(|_| call.sent == 0) {
             return earlier;
         }
-        Told {
+        AttemptOutcome {
             asked: call.asked(),
             answered_by: call.answered_by,
             id: call.exchange.id(),
@@ -581,7 +581,7 @@ impl Client {
             let first = self.random_below(self.learned.len());
             let (tail, head) = self.learned.split_at(first);
             let healthy = head.iter().chain(tail).filter(|&&member| !self.is_suspect(member));
-            servers.extend(healthy.take(LEARNED_TURNS_MAX));
+            servers.extend(healthy.take(LEARNED_FALLBACKS_MAX));
             servers.sort_by_key(|&server| self.is_suspect(server));
         }
         servers

@@ -235,7 +235,7 @@ pub struct Exchange {
     parts: Option<Reassembly>,
     completes_text: bool,
     has_part: bool,
-    /// Set for a [limited read](pieces::limited_read_id).
+    /// Set for a [size-capped read](pieces::limited_read_id).
     pieces: Option<pieces::Reassembly>,
     state: State,
 }
@@ -342,7 +342,7 @@ impl Exchange {
         self.has_part
     }
 
-    /// Joins the pieces of the reply, if the ID is that of a limited read.
+    /// Joins the pieces of the reply, if the ID is that of a size-capped read.
     pub(crate) fn joining_pieces(self) -> Self {
         Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::default()), ..self }
     }
@@ -404,7 +404,7 @@ impl Exchange {
         }
     }
 
-    /// The ID for a restart after overload. A limited read keeps its limit on the reply size.
+    /// The ID for a restart after overload. A size-capped read keeps its limit on the reply size.
     fn next_id(&self) -> MessageId {
         let id = successor(self.id);
         let limit =

@@ -13,7 +13,7 @@
 
 use std::net::SocketAddr;
 
-use crate::blocking::{Client, Error, Told, succeed};
+use crate::blocking::{AttemptOutcome, Client, Error, succeed};
 use crate::exchange::{Reply, RetryPolicy};
 use crate::placement::{Pages, Placement, stored_key};
 pub use crate::routing::ZeroHop;
@@ -73,23 +73,23 @@ impl Client {
             targets.truncate(1);
         }
         let list_changes = self.list_changes;
-        let mut told = self.ask_in_turn(targets.clone(), None, operation);
+        let mut outcome = self.ask_in_turn(targets.clone(), None, operation);
         self.asked.clear();
-        self.note_asked(&told.asked);
-        if matches!(told.result, Err(Error::TimedOut { .. })) && self.options.failover {
+        self.note_asked(&outcome.asked);
+        if matches!(outcome.result, Err(Error::TimedOut { .. })) && self.options.failover {
             // As without zero-hop routing, run the retry schedule once more with the same ID, starting with untried
             // servers.
-            self.note_told(&told);
+            self.note_outcome(&outcome);
             if self.list_changes != list_changes {
                 targets = self.turns();
             }
             targets.sort_by_key(|server| self.asked.contains(server));
-            told = self.ask_in_turn(targets, Some(told), operation);
-            self.note_asked(&told.asked);
+            outcome = self.ask_in_turn(targets, Some(outcome), operation);
+            self.note_asked(&outcome.asked);
         }
-        self.note_told(&told);
-        let server = told.answered_by.or(told.asked.last().copied()).unwrap_or(first);
-        Ok((server, told.result?))
+        self.note_outcome(&outcome);
+        let server = outcome.answered_by.or(outcome.asked.last().copied()).unwrap_or(first);
+        Ok((server, outcome.result?))
     }
 
     /// The key's replicas and the listed servers, in the order in which they are asked.
@@ -115,10 +115,10 @@ impl Client {
         targets
     }
 
-    fn note_told(&mut self, told: &Told) {
+    fn note_outcome(&mut self, outcome: &AttemptOutcome) {
         let now = self.now();
         if let Some(known) = &mut self.zero_hop {
-            known.on_end(now, &told.asked, told.answered_by);
+            known.on_end(now, &outcome.asked, outcome.answered_by);
         }
     }
 }

@@ -48,7 +48,7 @@ use deadlines::Expiry;
 use latency::Latency;
 use path::Path;
 pub(crate) use retry::Outage;
-use tcp_attempts::{Offer, Offers};
+use tcp_attempts::{TcpAttempt, TcpAttempts};
 pub use transmit::Flush;
 
 /// Timeouts in batches before an operation is sent alone. Other servers may ignore batches.
@@ -128,7 +128,7 @@ pub struct Engine {
     receive_buffer: ReceiveBuffer,
     latency: Latency,
     path: Path,
-    offers: Offers,
+    tcp_attempts: TcpAttempts,
     /// Set during a single call of the blocking client.
     single_call: Option<SingleCall>,
     /// The distinct servers that the blocking client's current single call has contacted.
@@ -139,7 +139,7 @@ pub struct Engine {
     expiries: VecDeque<Expiry>,
     /// See [`Options::single_bytes_max`].
     single_bytes_max: Option<usize>,
-    /// Makes the IDs of limited reads unique.
+    /// Makes the IDs of size-capped reads unique.
     read_salt: u64,
     /// A node refused an item command in a batch, so they go alone until this time.
     items_alone_until: Duration,
@@ -205,7 +205,7 @@ struct Slot {
     server: usize,
     flight: Option<usize>,
     attempts: Attempts,
-    offer: Offer,
+    tcp_attempt: TcpAttempt,
     /// The operations that share this request, if there are several.
     run: Option<Box<Run>>,
 }
@@ -340,7 +340,7 @@ impl Engine {
             receive_buffer: ReceiveBuffer::new(),
             latency: Latency::default(),
             path: Path::default(),
-            offers: Offers::new(&options),
+            tcp_attempts: TcpAttempts::new(&options),
             single_call: None,
             asked: Vec::new(),
             pace: None,
@@ -455,7 +455,7 @@ impl Engine {
                 server: 0,
                 flight: None,
                 attempts,
-                offer: Offer::None,
+                tcp_attempt: TcpAttempt::None,
                 run: None,
             }
         };
@@ -648,7 +648,7 @@ impl Engine {
         let Slot { hash, sequence, .. } = self.slots[index];
         self.detach(index);
         self.leave_stream(index);
-        self.withdraw_offer(index);
+        self.cancel_tcp_attempt(index);
         self.window.close(sequence);
         self.free_slots.push(index);
         self.order.release(hash);

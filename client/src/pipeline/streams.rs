@@ -58,7 +58,7 @@ pub(super) struct Job {
     pub(super) servers: Vec<SocketAddr>,
     pub(super) expires_at: Duration,
     /// Whether datagrams could carry the command too, in which case it waits for a stream only briefly.
-    pub(super) is_offer: bool,
+    pub(super) is_tcp_attempt: bool,
     /// The expected length of the reply.
     pub(super) reply_bytes: usize,
 }
@@ -100,7 +100,7 @@ pub(super) struct Streams<S> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Notice {
-    /// The offered read with this sequence number has no responsive stream. The job keeps running.
+    /// The TCP attempt of the read with this sequence number has no responsive stream. The job keeps running.
     Silent(u32),
     /// This server belongs to another cluster.
     Foreign(SocketAddr),
@@ -201,7 +201,7 @@ impl<S: StreamSocket> Streams<S> {
             connection.is_idle()
                 || (connection.is_open()
                     && !connection.is_draining
-                    && now < connection.progress_at + timeouts.offer)
+                    && now < connection.progress_at + timeouts.tcp_attempt)
         });
         let spare = other
             .connections
@@ -394,7 +394,7 @@ impl<S: StreamSocket> Streams<S> {
             let awaited = &connection.awaited;
             !awaited.is_empty()
                 && awaited.iter().all(|request| !self.transfers.contains_key(&request.ticket))
-                && (ABANDONED_MAX < awaited.iter().filter(|request| !request.is_offer).count()
+                && (ABANDONED_MAX < awaited.iter().filter(|request| !request.is_tcp_attempt).count()
                     || self.clock.has_reached(connection.progress_at + OPEN_MAX))
         });
         for stream in Vec::from_iter(abandoned.map(|(&stream, _)| stream)) {

@@ -23,7 +23,7 @@
 //!
 //! ```text
 //! split reply    f5 56 42 74 63 68 limit(2) unique(8)
-//! limited read   f5 56 52 65 61 64 limit(2) unique(8)
+//! capped read    f5 56 52 65 61 64 limit(2) unique(8)
 //! ```
 //!
 //! With the first, a node splits a batch reply into datagrams of at most `limit` bytes (at least 512). Each is a

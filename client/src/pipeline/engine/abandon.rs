@@ -3,7 +3,7 @@
 //! An abandoned write is not started, resumed or retried. If an attempt is in flight, the write holds its key until that attempt is
 //! answered or times out, so that the next write of the key does not overtake it.
 
-use super::{Engine, Offer, Transport};
+use super::{Engine, TcpAttempt, Transport};
 use crate::pipeline::{Completion, Error, Ticket};
 
 impl Engine {
@@ -23,7 +23,7 @@ impl Engine {
                 continue;
             }
             let is_on_stream = (matches!(slot.transport, Transport::Stream { .. })
-                || !matches!(slot.offer, Offer::None | Offer::Spent))
+                || !matches!(slot.tcp_attempt, TcpAttempt::None | TcpAttempt::Spent))
                 && !self.stream_commands.contains_key(&slot.sequence);
             if slot.flight.is_none() && !is_on_stream {
                 self.complete(index, unsent());

@@ -63,7 +63,7 @@ impl Engine {
 
     /// Records that an operation has failed without a reply.
     pub(super) fn on_unanswered(&mut self, ticket: Ticket) {
-        let are_all_down = self.breaker.all_missed_at.is_some_and(|time| time <= self.offers.now);
+        let are_all_down = self.breaker.all_missed_at.is_some_and(|time| time <= self.tcp_attempts.now);
         if are_all_down && self.breaker.first_ticket <= ticket && !self.is_failing_fast() {
             log::info!("all servers are down; failing fast");
             self.breaker.rejects_from = Some(self.next_ticket());

@@ -1,8 +1,8 @@
-//! Values that exceed a packet: limited reads, reads that move to a larger transport, and the handover to the streams.
+//! Values that exceed a packet: size-capped reads, reads that move to a larger transport, and the handover to the streams.
 //!
 //! An operation on a stream keeps its slot, so it keeps its place in the key order and the session.
 
-use super::{Attempts, Engine, Lane, Offer, Slot, Transport};
+use super::{Attempts, Engine, Lane, Slot, TcpAttempt, Transport};
 use crate::pipeline::Output;
 use crate::pipeline::streams::{End, Job, Timeouts};
 use crate::prepared::{Kind, Owned, Prepared};
@@ -36,7 +36,7 @@ impl Engine {
         let (slot, value_bytes) = (&mut self.slots[index], prepared.arguments.value.bytes.len());
         slot.transport = Transport::Stream { value_bytes: value_bytes as u32 };
         self.held_bytes += value_bytes;
-        self.offers.bulk[Lane::of(slot.kind) as usize] += 1;
+        self.tcp_attempts.bulk[Lane::of(slot.kind) as usize] += 1;
         self.stream_commands.insert(slot.sequence, Owned::new(prepared));
     }
 
@@ -46,7 +46,7 @@ impl Engine {
         if let Transport::Stream { value_bytes } = slot.transport {
             slot.transport = Transport::Fragments;
             self.held_bytes -= value_bytes as usize;
-            self.offers.bulk[Lane::of(slot.kind) as usize] -= 1;
+            self.tcp_attempts.bulk[Lane::of(slot.kind) as usize] -= 1;
             self.stream_commands.remove(&slot.sequence);
         }
     }
@@ -59,15 +59,17 @@ impl Engine {
         let index = queued.find_map(|sequence| self.window.slot(sequence))?;
         let Slot { ticket, kind, hash, sequence, id, transport, .. } = self.slots[index];
         let command = self.stream_commands.remove(&sequence).expect("it is queued once");
-        let is_offer = transport == Transport::Datagram;
+        let is_tcp_attempt = transport == Transport::Datagram;
         let first = match self.slots[index].server {
-            server if is_offer && self.router.is_usable(server) && self.router.is_known(server) => server,
+            server if is_tcp_attempt && self.router.is_usable(server) && self.router.is_known(server) => {
+                server
+            }
             _ => self.stream_server(hash, kind),
         };
         self.note_asked(first);
         let reply_bytes = match kind.is_read() {
-            true if is_offer => {
-                self.offers.length_of(hash).unwrap_or(self.reply_bytes).min(LARGE_REPLY_BYTES)
+            true if is_tcp_attempt => {
+                self.tcp_attempts.length_of(hash).unwrap_or(self.reply_bytes).min(LARGE_REPLY_BYTES)
             }
             true => LARGE_REPLY_BYTES,
             false => 0,
@@ -81,19 +83,20 @@ impl Engine {
             command,
             servers,
             expires_at: self.expiry_of(ticket),
-            is_offer,
+            is_tcp_attempt,
             reply_bytes,
         })
     }
 
     pub(in crate::pipeline) fn stream_timeouts(&self) -> Timeouts {
         Timeouts::new(&self.options.policy, self.options.deadline)
-            .on_path(self.measured_rtt(None), self.offers.is_lossy())
+            .on_path(self.measured_rtt(None), self.tcp_attempts.is_lossy())
     }
 
     pub(in crate::pipeline) fn on_stream_end(&mut self, job: &Job, end: End) {
         let Some(index) = self.window.slot(job.sequence) else { return };
-        let Some(end) = (if job.is_offer { self.on_offer_end(index, end) } else { Some(end) }) else {
+        let Some(end) = (if job.is_tcp_attempt { self.on_tcp_attempt_end(index, end) } else { Some(end) })
+        else {
             return;
         };
         let prepared = job.command.prepared();
@@ -103,13 +106,13 @@ impl Engine {
                 // The streams do not say whether an earlier attempt was lost.
                 self.slots[index].attempts.may_have_executed = true;
                 if prepared.kind.is_read() {
-                    self.offers.on_read(self.slots[index].hash, result.as_ref().map_or(0, value_bytes));
+                    self.tcp_attempts.on_read(self.slots[index].hash, result.as_ref().map_or(0, value_bytes));
                 }
                 // The duration of a transfer does not show whether its server is near.
                 self.router.distances.start_probing();
                 result
             }
-            // Only a limited read can have been refused a value that fits a datagram.
+            // Without a size cap, a read gets here only if its value exceeds a datagram, so it needs a stream.
             End::NoStream(_) if prepared.kind.is_read() && self.single_limit().is_none() => {
                 Err(ItemError::TooLarge.at(job.servers[0]))
             }
@@ -153,9 +156,10 @@ impl Engine {
         let old = SessionId::of(id).expect("the window issued it");
         (slot.id, slot.attempts) =
             (SessionId { session: old.session + 1, ..old }.encode(), Attempts::default());
-        let has_stream = matches!(slot.offer, Offer::First | Offer::Racing | Offer::Last);
+        let has_stream =
+            matches!(slot.tcp_attempt, TcpAttempt::First | TcpAttempt::Racing | TcpAttempt::Last);
         if has_stream {
-            slot.offer = if kind == Kind::Get { Offer::Racing } else { Offer::Last };
+            slot.tcp_attempt = if kind == Kind::Get { TcpAttempt::Racing } else { TcpAttempt::Last };
         }
         if kind == Kind::Get {
             let datagram = std::mem::take(&mut slot.datagram);

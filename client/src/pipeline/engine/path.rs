@@ -39,7 +39,7 @@ impl Engine {
     #[inline]
     pub(in crate::pipeline) fn advance(&mut self, now: Duration) {
         self.router.is_narrow = now < self.path.narrow_until;
-        self.offers.now = now;
+        self.tcp_attempts.now = now;
         if self.options.fail_fast {
             self.advance_breaker(now);
         }

@@ -227,7 +227,7 @@ impl Engine {
                 if std::mem::replace(&mut self.has_read, true) { self.mean_reply_bytes } else { bytes };
             self.mean_reply_bytes = (mean * (DECAY_DIVISOR - 1) + bytes) / DECAY_DIVISOR;
             if !slot.kind.is_scan() {
-                self.offers.on_read(
+                self.tcp_attempts.on_read(
                     slot.hash,
                     value.bytes.len().saturating_sub(if slot.kind.is_item() {
                         ITEM_REPLY_HEAD_BYTES

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::path::WIDE_ATTEMPTS;
-use super::{Batching, Engine, Flight, Kind, Offer};
+use super::{Batching, Engine, Flight, Kind, TcpAttempt};
 use crate::exchange::{Backoff, RESEND_AGE_MAX};
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
 use crate::results::{Error, duplicate_io};
@@ -113,7 +113,7 @@ impl Engine {
     fn on_flight_timeout(&mut self, now: Duration, number: usize) {
         let Flight { server, sent_at, is_cut, .. } = self.flights[number];
         if is_cut {
-            self.offers.on_loss(now);
+            self.tcp_attempts.on_loss(now);
         }
         self.on_silent_flight(now, number);
         if self.router.on_timeout(now, server, sent_at) {
@@ -209,7 +209,11 @@ impl Engine {
                 (Batching::Unsupported, None) => true,
             };
         // Under a new ID, a counter could step twice, and a stream would not find its read.
-        if needs_new_id && !slot.kind.is_item() && slot.offer != Offer::Racing && !self.window.is_full() {
+        if needs_new_id
+            && !slot.kind.is_item()
+            && slot.tcp_attempt != TcpAttempt::Racing
+            && !self.window.is_full()
+        {
             self.window.close(slot.sequence);
             (slot.sequence, slot.id) = self.window.open(index);
             wire::replace_id(self.options.format, &mut slot.datagram, slot.id);

@@ -1,10 +1,10 @@
-//! Moves operations to a TCP stream (an *offer*) when datagrams could carry them, but slowly: long reads, long writes
+//! Moves operations to a TCP stream (a *TCP attempt*) when datagrams could carry them, but slowly: long reads, long writes
 //! after packet loss, and operations that exceed the congestion window to a distant node.
 //!
 //! Unless datagrams have been lost, no operation waits for such a stream to open, so blocked TCP costs nothing. A read can use both
 //! transports at once, and the first result counts.
 //!
-//! Invariant: a write is offered only before its first datagram, and falls back to datagrams only if no stream has sent
+//! Invariant: a write tries TCP only before its first datagram, and falls back to datagrams only if no stream has sent
 //! it.
 
 use std::net::SocketAddr;
@@ -31,9 +31,9 @@ const REPLICA_CHOICES: usize = 3;
 /// The number of entries in the cache of value lengths.
 const LENGTHS_MAX: usize = 4_096;
 
-/// The state of an operation's offer.
+/// The state of an operation's TCP attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Offer {
+pub(super) enum TcpAttempt {
     None,
     /// The operation is on a stream only, and can still fall back to datagrams.
     First,
@@ -41,12 +41,12 @@ pub(super) enum Offer {
     Racing,
     /// Datagrams have failed, and the stream goes on.
     Last,
-    /// The attempt on a stream has ended, and the operation is not offered again.
+    /// The attempt on a stream has ended, and the operation gets no other.
     Spent,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Offers {
+pub(super) struct TcpAttempts {
     pub(super) now: Duration,
     lossy_until: Duration,
     /// By lane, the servers that have a working stream.
@@ -65,7 +65,7 @@ pub(super) struct Offers {
     refuses_plain: bool,
 }
 
-impl Offers {
+impl TcpAttempts {
     pub(super) fn new(options: &Options) -> Self {
         Self { may_exceed_window: DEFAULT_IN_FLIGHT_BYTES <= options.in_flight_bytes, ..Self::default() }
     }
@@ -101,41 +101,45 @@ impl Engine {
         lane: Lane,
         servers: impl Iterator<Item = SocketAddr>,
     ) {
-        self.offers.open[lane as usize].clear();
-        self.offers.open[lane as usize].extend(servers);
+        self.tcp_attempts.open[lane as usize].clear();
+        self.tcp_attempts.open[lane as usize].extend(servers);
     }
 
     /// A stream to open for later operations.
     pub(in crate::pipeline) fn next_wanted_stream(&mut self) -> Option<(Lane, SocketAddr)> {
-        self.offers.wanted.pop()
+        self.tcp_attempts.wanted.pop()
     }
 
     /// A read that the streams can drop.
     pub(in crate::pipeline) fn next_withdrawn_read(&mut self) -> Option<Ticket> {
-        self.offers.withdrawn.pop()
+        self.tcp_attempts.withdrawn.pop()
     }
 
     #[inline]
     pub(in crate::pipeline) fn has_stream_work(&self) -> bool {
-        (!self.stream_queue.is_empty() || !self.offers.wanted.is_empty()) && !self.is_on_hold()
+        (!self.stream_queue.is_empty() || !self.tcp_attempts.wanted.is_empty()) && !self.is_on_hold()
     }
 
-    /// Offers a new operation to a stream if its value is expected to be long. Returns whether it did.
+    /// Tries TCP for a new operation if its value is expected to be long. Returns whether it did.
     #[inline]
     pub(super) fn starts_on_stream(&mut self, index: usize) -> bool {
-        let (Slot { kind, hash, datagram, .. }, offers) = (&self.slots[index], &self.offers);
+        let (Slot { kind, hash, datagram, .. }, tcp_attempts) = (&self.slots[index], &self.tcp_attempts);
         let bytes = match kind.is_read() {
             // A wrong guess costs a lone read nothing, but would put others behind long values.
-            true => offers.length_of(*hash).unwrap_or(if self.pending == 1 { offers.last_length } else { 0 }),
-            false if offers.is_lossy() => datagram.len(),
+            true => tcp_attempts.length_of(*hash).unwrap_or(if self.pending == 1 {
+                tcp_attempts.last_length
+            } else {
+                0
+            }),
+            false if tcp_attempts.is_lossy() => datagram.len(),
             false => 0,
         };
         NETWORK_DATAGRAM_BYTES < bytes
-            && (PIECES_BYTES_MAX < bytes || offers.is_lossy())
-            && self.offer_long(index, bytes)
+            && (PIECES_BYTES_MAX < bytes || tcp_attempts.is_lossy())
+            && self.try_tcp_for_long(index, bytes)
     }
 
-    fn offer_long(&mut self, index: usize, bytes: usize) -> bool {
+    fn try_tcp_for_long(&mut self, index: usize, bytes: usize) -> bool {
         let Slot { kind, hash, sequence, .. } = self.slots[index];
         let is_large = item::VALUE_BYTES_MAX < bytes && kind.is_read();
         if bytes <= self.single_limit().unwrap_or(item::VALUE_BYTES_MAX) || (!is_large && self.has_bulk(kind))
@@ -143,16 +147,16 @@ impl Engine {
             return false;
         }
         if is_large {
-            self.offers.last_large = Some(sequence);
+            self.tcp_attempts.last_large = Some(sequence);
         }
-        self.offer_first(index, self.stream_server(hash, kind))
+        self.try_tcp_first(index, self.stream_server(hash, kind))
     }
 
     /// The server for an operation on a stream. A node admits few streams, so a single read prefers a replica with an
     /// open one. On a congested link, where more streams would add loss, any healthy listed node with an open stream will
     /// do.
     pub(super) fn stream_server(&self, hash: u64, kind: Kind) -> usize {
-        let open = &self.offers.open[Lane::of(kind) as usize];
+        let open = &self.tcp_attempts.open[Lane::of(kind) as usize];
         let route = |spread| self.router.route(hash, kind, spread, 0);
         if self.single_call.is_none() || open.is_empty() {
             return route(0);
@@ -161,22 +165,24 @@ impl Engine {
             (0..REPLICA_CHOICES).map(route).find(|&server| open.contains(&self.router.address(server)));
         let any = || {
             open.iter().filter_map(|&address| self.router.index(address)).find(|&server| {
-                self.offers.is_lossy() && self.router.is_listed(server) && self.router.is_healthy(server)
+                self.tcp_attempts.is_lossy()
+                    && self.router.is_listed(server)
+                    && self.router.is_healthy(server)
             })
         };
         replica.or_else(any).unwrap_or_else(|| route(0))
     }
 
     fn has_bulk(&self, kind: Kind) -> bool {
-        0 < self.offers.bulk[Lane::of(kind) as usize]
+        0 < self.tcp_attempts.bulk[Lane::of(kind) as usize]
             || (kind.is_read()
-                && self.offers.last_large.is_some_and(|sequence| self.window.slot(sequence).is_some()))
+                && self.tcp_attempts.last_large.is_some_and(|sequence| self.window.slot(sequence).is_some()))
     }
 
-    /// Offers a stream the operations that flow control holds back: all if their server is distant, and long ones after
+    /// Tries TCP for the operations that flow control holds back: all if their server is distant, and long ones after
     /// loss.
-    pub(super) fn offer_excess(&mut self, server: usize, lane: Lane) {
-        let is_distant = self.offers.may_exceed_window
+    pub(super) fn try_tcp_for_excess(&mut self, server: usize, lane: Lane) {
+        let is_distant = self.tcp_attempts.may_exceed_window
             && Some(DISTANT_RTT) <= self.links[server].distance
             && !self.router.address(server).ip().is_loopback();
         while let Some(&sequence) = self.links[server].queues[lane as usize].sequences.back() {
@@ -184,9 +190,9 @@ impl Engine {
                 let Slot { kind, ref datagram, .. } = self.slots[index];
                 let is_long =
                     PIECES_BYTES_MAX < if kind.is_read() { self.reply_bytes } else { datagram.len() };
-                if !(is_distant || (is_long && self.offers.is_lossy()))
+                if !(is_distant || (is_long && self.tcp_attempts.is_lossy()))
                     || self.has_bulk(kind)
-                    || !self.offer_first(index, server)
+                    || !self.try_tcp_first(index, server)
                 {
                     return;
                 }
@@ -195,37 +201,37 @@ impl Engine {
         }
     }
 
-    /// Offers a read or an unsent write if the server has a working stream or the path is lossy. Otherwise it asks for a stream, and
-    /// returns `false`.
-    fn offer_first(&mut self, index: usize, server: usize) -> bool {
+    /// Tries TCP for a read or an unsent write if the server has a working stream or the path is lossy. Otherwise it asks
+    /// for a stream, and returns `false`.
+    fn try_tcp_first(&mut self, index: usize, server: usize) -> bool {
         let may_move = self.slots[index].kind.is_read() || self.slots[index].attempts.sent == 0;
-        if !may_move || !self.may_offer(index) || !self.router.is_healthy(server) {
+        if !may_move || !self.may_try_tcp(index) || !self.router.is_healthy(server) {
             return false;
         }
         let (lane, address, now) =
-            (Lane::of(self.slots[index].kind), self.router.address(server), self.offers.now);
-        if self.offers.is_lossy() || self.offers.open[lane as usize].contains(&address) {
+            (Lane::of(self.slots[index].kind), self.router.address(server), self.tcp_attempts.now);
+        if self.tcp_attempts.is_lossy() || self.tcp_attempts.open[lane as usize].contains(&address) {
             self.slots[index].server = server;
-            self.offer(index, Offer::First);
+            self.begin_tcp_attempt(index, TcpAttempt::First);
             return true;
         }
         let queue = &mut self.link(server).queues[lane as usize];
         if queue.opens_at <= now {
             queue.opens_at = now + OPEN_INTERVAL;
-            self.offers.wanted.push((lane, address));
+            self.tcp_attempts.wanted.push((lane, address));
         }
         false
     }
 
-    fn may_offer(&self, index: usize) -> bool {
-        let Slot { kind, transport, offer, .. } = self.slots[index];
+    fn may_try_tcp(&self, index: usize) -> bool {
+        let Slot { kind, transport, tcp_attempt, .. } = self.slots[index];
         self.has_streams
-            && (transport, offer) == (Transport::Datagram, Offer::None)
-            && (kind.is_item() || (kind == Kind::Get && !self.offers.refuses_plain))
+            && (transport, tcp_attempt) == (Transport::Datagram, TcpAttempt::None)
+            && (kind.is_item() || (kind == Kind::Get && !self.tcp_attempts.refuses_plain))
             && self.batching != Batching::Unsupported
     }
 
-    fn offer(&mut self, index: usize, offer: Offer) {
+    fn begin_tcp_attempt(&mut self, index: usize, tcp_attempt: TcpAttempt) {
         let slot = &mut self.slots[index];
         let command = if slot.kind == Kind::Get {
             let request = wire::decode_request(&slot.datagram, Accept::Auto).expect("it was encoded here");
@@ -235,7 +241,7 @@ impl Engine {
                 item::Command::decode(self.options.format, &slot.datagram).expect("it was encoded here");
             Owned::new(Prepared { kind: slot.kind, arguments })
         };
-        slot.offer = offer;
+        slot.tcp_attempt = tcp_attempt;
         self.stream_commands.insert(slot.sequence, command);
         self.stream_queue.push_back(slot.sequence);
     }
@@ -248,15 +254,15 @@ impl Engine {
         let (is_long, has_vanished) =
             (attempts.is_long, WIDE_ATTEMPTS <= attempts.batch_timeouts + attempts.single_timeouts);
         if is_long {
-            self.offers.on_loss(now);
+            self.tcp_attempts.on_loss(now);
         }
-        if is_long && self.pace.is_some() && self.may_offer(index) {
+        if is_long && self.pace.is_some() && self.may_try_tcp(index) {
             self.detach(index);
-            return self.offer(index, Offer::First);
+            return self.begin_tcp_attempt(index, TcpAttempt::First);
         }
         self.requeue(index);
-        if (is_long || has_vanished) && self.may_offer(index) {
-            self.offer(index, Offer::Racing);
+        if (is_long || has_vanished) && self.may_try_tcp(index) {
+            self.begin_tcp_attempt(index, TcpAttempt::Racing);
         }
     }
 
@@ -264,34 +270,36 @@ impl Engine {
     /// because early retries would compete with the stream for bandwidth.
     pub(super) fn paced_attempt(&self, index: usize, attempt: u32) -> u32 {
         let slot = &self.slots[index];
-        let is_beside_stream = slot.offer == Offer::Racing && slot.attempts.is_long && self.pace.is_some();
+        let is_beside_stream =
+            slot.tcp_attempt == TcpAttempt::Racing && slot.attempts.is_long && self.pace.is_some();
         if is_beside_stream && self.options.deadline.is_none() { attempt.max(WIDE_ATTEMPTS) } else { attempt }
     }
 
     /// Also sends a read by datagram when its stream is unresponsive.
     pub(in crate::pipeline) fn on_stream_silent(&mut self, sequence: u32) {
         if let Some(index) =
-            self.window.slot(sequence).filter(|&index| self.slots[index].offer == Offer::First)
+            self.window.slot(sequence).filter(|&index| self.slots[index].tcp_attempt == TcpAttempt::First)
         {
             let slot = &mut self.slots[index];
-            slot.offer = Offer::Racing;
-            slot.attempts.is_long |=
-                self.offers.is_lossy() && self.offers.length_of(slot.hash) > Some(NETWORK_DATAGRAM_BYTES);
+            slot.tcp_attempt = TcpAttempt::Racing;
+            slot.attempts.is_long |= self.tcp_attempts.is_lossy()
+                && self.tcp_attempts.length_of(slot.hash) > Some(NETWORK_DATAGRAM_BYTES);
             self.enqueue(index);
         }
     }
 
     /// Leaves a read that is out of retries to a stream, if the link seems to be slow rather than down. Returns whether it did.
     pub(super) fn leave_to_stream(&mut self, index: usize) -> bool {
-        let Slot { kind, transport, offer, ref attempts, .. } = self.slots[index];
+        let Slot { kind, transport, tcp_attempt, ref attempts, .. } = self.slots[index];
         if self.pace.is_none() {
             return false;
         }
-        if offer == Offer::Racing && (attempts.is_long || !self.offers.open[Lane::Reads as usize].is_empty())
+        if tcp_attempt == TcpAttempt::Racing
+            && (attempts.is_long || !self.tcp_attempts.open[Lane::Reads as usize].is_empty())
         {
             self.detach(index);
-            self.slots[index].offer = Offer::Last;
-        } else if offer == Offer::Spent
+            self.slots[index].tcp_attempt = TcpAttempt::Last;
+        } else if tcp_attempt == TcpAttempt::Spent
             && attempts.is_long
             && kind.is_item()
             && transport == Transport::Datagram
@@ -304,37 +312,37 @@ impl Engine {
         true
     }
 
-    /// Handles the end of an offered operation's stream attempt. Returns `end` if it is the operation's result. Otherwise
+    /// Handles the end of an operation's TCP attempt. Returns `end` if it is the operation's result. Otherwise
     /// the operation continues by datagram, which reports any persistent error.
-    pub(super) fn on_offer_end(&mut self, index: usize, end: End) -> Option<End> {
+    pub(super) fn on_tcp_attempt_end(&mut self, index: usize, end: End) -> Option<End> {
         let slot = &mut self.slots[index];
-        let offer = std::mem::replace(&mut slot.offer, Offer::Spent);
+        let tcp_attempt = std::mem::replace(&mut slot.tcp_attempt, TcpAttempt::Spent);
         match end {
             End::Answered(Ok(_)) => {
                 // The stream succeeded where datagrams needed retries, so treat the path as lossy.
                 if 0 < slot.attempts.retries {
-                    self.offers.on_loss(self.offers.now);
+                    self.tcp_attempts.on_loss(self.tcp_attempts.now);
                 }
                 return Some(end);
             }
             End::Answered(_) | End::Failed(_) if !slot.kind.is_read() => return Some(end),
-            End::Answered(Err(_)) => self.offers.refuses_plain |= slot.kind == Kind::Get,
+            End::Answered(Err(_)) => self.tcp_attempts.refuses_plain |= slot.kind == Kind::Get,
             End::NoStream(_) | End::Failed(_) => {}
         }
-        if offer != Offer::Racing {
+        if tcp_attempt != TcpAttempt::Racing {
             self.enqueue(index);
         }
         None
     }
 
     #[inline]
-    pub(super) fn withdraw_offer(&mut self, index: usize) {
-        let Slot { ticket, kind, sequence, offer, .. } = self.slots[index];
-        if !matches!(offer, Offer::None | Offer::Spent)
+    pub(super) fn cancel_tcp_attempt(&mut self, index: usize) {
+        let Slot { ticket, kind, sequence, tcp_attempt, .. } = self.slots[index];
+        if !matches!(tcp_attempt, TcpAttempt::None | TcpAttempt::Spent)
             && self.stream_commands.remove(&sequence).is_none()
             && kind.is_read()
         {
-            self.offers.withdrawn.push(ticket);
+            self.tcp_attempts.withdrawn.push(ticket);
         }
     }
 }

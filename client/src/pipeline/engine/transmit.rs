@@ -125,7 +125,7 @@ impl Engine {
                 || self.receive_buffer.is_full()
                 || (!may_batch && SINGLES_MAX <= flights)
             {
-                return self.offer_excess(server, lane);
+                return self.try_tcp_for_excess(server, lane);
             }
             let selection = self.select(now, server, lane, may_batch);
             if !selection.is_full && (flush == Flush::Full || (flush == Flush::Due && now < due_at)) {
@@ -134,7 +134,7 @@ impl Engine {
             }
             let charge = self.reply_charge(server, &selection);
             if !self.receive_buffer.reserve(charge) {
-                return self.offer_excess(server, lane);
+                return self.try_tcp_for_excess(server, lane);
             }
             self.links[server].queues[lane as usize].sequences.drain(..selection.entries);
             let batch_id = self.launch(now, server, &selection, charge);

@@ -112,7 +112,7 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) ticket: Ticket,
-    pub(super) is_offer: bool,
+    pub(super) is_tcp_attempt: bool,
     is_write: bool,
     /// Its position in the stream.
     span: Range<u64>,
@@ -182,7 +182,7 @@ impl<S: StreamSocket> Connection<S> {
 
     /// Queues a request that the node must start by the given time. The stream must be open and have room.
     pub(super) fn push(&mut self, now: Duration, job: &Job, start_by: Duration, command: &Command<'_>) {
-        let (start, &Job { ticket, id, is_offer, .. }) = (self.output.len(), job);
+        let (start, &Job { ticket, id, is_tcp_attempt, .. }) = (self.output.len(), job);
         stream::encode_request(id, start_by.saturating_sub(self.greeted_at), command, &mut self.output);
         let request = &mut self.output[start..];
         if let Some(signer) = &mut self.signer {
@@ -201,7 +201,7 @@ impl<S: StreamSocket> Connection<S> {
         let span = self.output_at + start as u64..self.output_at + self.output.len() as u64;
         self.awaited.push_back(Awaited {
             ticket,
-            is_offer,
+            is_tcp_attempt,
             is_write: !job.command.kind().is_read(),
             span,
             id,

@@ -39,7 +39,7 @@ impl<S: StreamSocket> Streams<S> {
         }
         if 0 < transfer.attempts
             && transfer.reports_silence
-            && transfer.holders.iter().all(|&stream| self.is_silent(stream, timeouts.offer))
+            && transfer.holders.iter().all(|&stream| self.is_silent(stream, timeouts.tcp_attempt))
         {
             self.report_silence(transfer);
         }
@@ -57,7 +57,7 @@ impl<S: StreamSocket> Streams<S> {
             return transfer.holders.is_empty().then(|| transfer.give_up());
         }
         let choice = self.choose(transfer, timeouts, connect);
-        if transfer.job.is_offer
+        if transfer.job.is_tcp_attempt
             && transfer.attempts == 0
             && self.is_out_of_patience(transfer, &choice, timeouts)
         {
@@ -119,7 +119,8 @@ impl<S: StreamSocket> Streams<S> {
     /// Looks for a working stream, and opens the next if all earlier ones are slow.
     fn choose(&mut self, transfer: &Transfer, timeouts: Timeouts, connect: &mut Connect<'_, S>) -> Choice {
         let (now, mut choice) = (self.clock.now, Choice::AllFailed);
-        let has_alternative = transfer.can_fall_back() || (transfer.job.is_offer && transfer.attempts == 0);
+        let has_alternative =
+            transfer.can_fall_back() || (transfer.job.is_tcp_attempt && transfer.attempts == 0);
         let is_ruled_out =
             |failure: &Failure| transfer.round_at <= failure.at || (has_alternative && !failure.is_transient);
         for &server in &transfer.job.servers {
@@ -166,8 +167,11 @@ impl<S: StreamSocket> Streams<S> {
             job.command
                 .prepared()
                 .with_item(self.format, |command| connection.push(now, job, start_by, command));
-            let silence =
-                if transfer.reports_silence { timeouts.offer.min(timeouts.stall) } else { timeouts.stall };
+            let silence = if transfer.reports_silence {
+                timeouts.tcp_attempt.min(timeouts.stall)
+            } else {
+                timeouts.stall
+            };
             self.clock.wake_at = self.clock.wake_at.min(connection.progress_at + silence);
             if connection.is_uploading() {
                 self.clock.has_reached(connection.progress_at + timeouts.stall / 2);

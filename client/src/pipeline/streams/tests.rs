@@ -173,13 +173,13 @@ struct World {
     deadline: Option<Duration>,
     log: Rc<RefCell<Log>>,
     jobs: u16,
-    is_offer: bool,
+    is_tcp_attempt: bool,
 }
 
 impl World {
     fn new(nodes: &[Node], deadline_ms: Option<u64>) -> Self {
         let (streams, deadline) = (Streams::new(&Options::default()), deadline_ms.map(Duration::from_millis));
-        Self { streams, nodes: nodes.into(), deadline, log: Rc::default(), jobs: 0, is_offer: false }
+        Self { streams, nodes: nodes.into(), deadline, log: Rc::default(), jobs: 0, is_tcp_attempt: false }
     }
 
     /// Without a value, it is a read.
@@ -198,7 +198,7 @@ impl World {
             command: Owned::new(Prepared::new(command, Format::Protobuf).unwrap()),
             servers: (0..self.nodes.len() as u16).map(|port| ([127, 0, 0, 1], port).into()).collect(),
             expires_at: self.deadline.map_or(Duration::MAX, |limit| now + limit),
-            is_offer: self.is_offer,
+            is_tcp_attempt: self.is_tcp_attempt,
             reply_bytes: 0,
         };
         self.streams.submit(now, job);
@@ -436,9 +436,9 @@ fn an_unlisted_node_of_another_cluster_gets_nothing_even_on_an_open_stream() {
 }
 
 #[test]
-fn an_offer_waits_for_no_stream() {
+fn a_tcp_attempt_waits_for_no_stream() {
     let mut world = World::new(&[Node::Hangs], Some(600));
-    world.is_offer = true;
+    world.is_tcp_attempt = true;
     let mut world = world.set(2_000);
     (0..2).for_each(|_| world.step());
     world.set(0).check(expect![[r#"

@@ -37,7 +37,7 @@ pub(super) struct Transfer {
     /// The number of times that all servers failed, or that a node closed the stream to make room for another client.
     pub(super) refused_rounds: u32,
     pub(super) was_overloaded: bool,
-    /// Whether to notify the caller if the streams fall silent. Set for an offered read until that has happened once.
+    /// Whether to notify the caller if the streams fall silent. Set for the TCP attempt of a read until that has happened once.
     pub(super) reports_silence: bool,
     first_sent_at: Option<Duration>,
     may_have_executed: bool,
@@ -48,7 +48,7 @@ pub(super) struct Transfer {
 impl Transfer {
     pub(super) fn new(now: Duration, job: Job) -> Self {
         Self {
-            reports_silence: job.is_offer && job.command.kind().is_read(),
+            reports_silence: job.is_tcp_attempt && job.command.kind().is_read(),
             job,
             waiting_since: now,
             round_at: now,
@@ -75,7 +75,7 @@ impl Transfer {
     /// Whether this is a read that needs a stream and has no deadline, so that it can wait for a node at its connection
     /// limit.
     pub(super) fn is_persistent(&self) -> bool {
-        self.is_read() && !self.job.is_offer && self.job.expires_at == Duration::MAX
+        self.is_read() && !self.job.is_tcp_attempt && self.job.expires_at == Duration::MAX
     }
 
     /// How long it may go without a working stream.

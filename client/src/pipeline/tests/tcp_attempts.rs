@@ -31,7 +31,7 @@ fn an_incomplete_read_adds_a_stream_and_combines_attempts_whose_ttls_differ() {
     let ticket = engine.submit(Command::GetItem(b"long")).unwrap();
     answer(&mut engine, 1, Some(3));
     engine.on_timeout(FIRST_TIMEOUT);
-    assert!(engine.next_stream_job().unwrap().is_offer);
+    assert!(engine.next_stream_job().unwrap().is_tcp_attempt);
     answer(&mut engine, 2, Some(5));
     assert!(engine.next_completion().unwrap().result.is_ok());
     assert_eq!(engine.next_withdrawn_read(), Some(ticket));

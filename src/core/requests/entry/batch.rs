@@ -16,9 +16,9 @@ use violet_client::wire::batch::request_pieces::Piece;
 use violet_client::{Status, wire};
 
 impl Requests {
-    /// Runs a read with a [limited ID](pieces::limited_read_id) as a batch of one, so that this node can split its reply.
+    /// Runs a read with a [size-capped ID](pieces::limited_read_id) as a batch of one, so that this node can split its reply.
     #[inline(never)]
-    pub(super) fn on_limited_read(
+    pub(super) fn on_size_capped_read(
         &self,
         turn: &mut Turn<'_>,
         op: &Op<'_>,

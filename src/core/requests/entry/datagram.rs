@@ -103,7 +103,7 @@ impl Requests {
                 {
                     shared.answer_status(turn, &op.client, Status::InvalidValue);
                 } else if pieces::batch_id_of(op.client.id).is_some() && !op.client.mutates {
-                    self.on_limited_read(turn, op, datagram, trust);
+                    self.on_size_capped_read(turn, op, datagram, trust);
                 } else {
                     self.start(
                         turn,

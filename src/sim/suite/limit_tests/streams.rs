@@ -1,4 +1,4 @@
-//! Client streams and limited reads: the two ways for a value that does not fit a packet.
+//! Client streams and size-capped reads: the two ways for a value that does not fit a packet.
 
 use super::*;
 use crate::host::CLIENT_KEY;
@@ -217,7 +217,7 @@ fn a_stream_ends_when_its_key_has_encrypted_enough() {
 }
 
 #[test]
-fn a_limited_read_is_split_only_above_its_limit() {
+fn a_size_capped_read_is_split_only_above_its_limit() {
     for mode in [DEFAULT, STRICT] {
         let mut cluster = with_items(mode);
         for (number, bytes) in (0..).zip([1_000, 1_200, 58_000, VALUE_BYTES_MAX]) {
