@@ -57,7 +57,7 @@ const REQUEST_OVERHEAD_BYTES_MAX: usize = 128;
 /// The longest value that fits in a datagram. The servers' limit is lower: [`Format::value_bytes_max`].
 pub const SENDABLE_VALUE_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - REQUEST_OVERHEAD_BYTES_MAX;
 
-/// The most unlisted members that one request falls back to.
+/// The most members that one request falls back to among those that were learned from the cluster, not configured.
 const LEARNED_FALLBACKS_MAX: usize = 3;
 
 /// A blocking client of a cluster.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::blocking::Client;
 use crate::command::{Command, Counter, Entry};
-use crate::prepared::{named, nonzero};
+use crate::prepared::{command_for, nonzero};
 pub use crate::results::{Cas, Item, ItemError};
 use crate::wire::item::{self, Verb};
 
@@ -107,7 +107,7 @@ impl Client {
     /// # Errors
     /// The [`ItemError`]s that all calls share.
     pub fn remove_item(&mut self, key: &[u8]) -> Result<bool, ItemError> {
-        match self.item_command(named(Verb::Remove, key)) {
+        match self.item_command(command_for(Verb::Remove, key)) {
             Err(ItemError::NoSuchKey) => Ok(false),
             result => result.map(|_| true),
         }
@@ -118,7 +118,8 @@ impl Client {
     /// # Errors
     /// [`ItemError::Changed`] or [`ItemError::NoSuchKey`] otherwise.
     pub fn compare_and_remove(&mut self, key: &[u8], token: u64) -> Result<(), ItemError> {
-        self.item_command(item::Command { token: nonzero(token)?, ..named(Verb::Remove, key) }).map(drop)
+        self.item_command(item::Command { token: nonzero(token)?, ..command_for(Verb::Remove, key) })
+            .map(drop)
     }
 
     /// Replaces the item's TTL, and keeps its value and token.

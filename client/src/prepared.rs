@@ -49,10 +49,10 @@ impl<'a> Prepared<'a> {
         let is_plain = |key: &[u8]| (1..=KEY_BYTES_MAX).contains(&key.len());
         match command {
             Command::Get(key) if is_plain(key) => {
-                Ok(Self { kind: Kind::Get, arguments: named(Verb::Get, key) })
+                Ok(Self { kind: Kind::Get, arguments: command_for(Verb::Get, key) })
             }
             Command::Remove(key) if is_plain(key) => {
-                Ok(Self { kind: Kind::Remove, arguments: named(Verb::Remove, key) })
+                Ok(Self { kind: Kind::Remove, arguments: command_for(Verb::Remove, key) })
             }
             Command::Put { key, value, version }
                 if is_plain(key) && value.len() <= format.value_bytes_max() =>
@@ -65,10 +65,10 @@ impl<'a> Prepared<'a> {
 
     fn of_extension(command: Command<'a>) -> Result<Self, ItemError> {
         let (arguments, shape) = match command {
-            Command::Get(key) => (named(Verb::Get, key), Shape::Value),
+            Command::Get(key) => (command_for(Verb::Get, key), Shape::Value),
             Command::Put { key, value, version } => (valued(Verb::Set, key, value, version), Shape::Done),
-            Command::Remove(key) => (named(Verb::Remove, key), Shape::Done),
-            Command::GetItem(key) => (named(Verb::Get, key), Shape::Item),
+            Command::Remove(key) => (command_for(Verb::Remove, key), Shape::Done),
+            Command::GetItem(key) => (command_for(Verb::Get, key), Shape::Item),
             Command::Set(entry) => (store(Verb::Set, entry)?, Shape::Token),
             Command::Add(entry) => (store(Verb::Add, entry)?, Shape::Token),
             Command::Replace(entry) => (store(Verb::Replace, entry)?, Shape::Token),
@@ -76,7 +76,7 @@ impl<'a> Prepared<'a> {
                 (item::Command { token: nonzero(token)?, ..store(Verb::Set, entry)? }, Shape::Token)
             }
             Command::Touch { key, ttl } => {
-                (item::Command { expiry: expiry_of(ttl)?, ..named(Verb::Touch, key) }, Shape::Done)
+                (item::Command { expiry: expiry_of(ttl)?, ..command_for(Verb::Touch, key) }, Shape::Done)
             }
             Command::Increment(counter) => (count(Verb::Increment, counter)?, Shape::Number),
             Command::Decrement(counter) => (count(Verb::Decrement, counter)?, Shape::Number),
@@ -109,7 +109,7 @@ impl<'a> Prepared<'a> {
     /// The item Get that replaces a plain GET whose value is too long.
     pub(crate) fn long_get(key: &'a [u8]) -> Self {
         let kind = Kind::Item { verb: Verb::Get, has_token: false, shape: Shape::Value };
-        Self { kind, arguments: named(Verb::Get, key) }
+        Self { kind, arguments: command_for(Verb::Get, key) }
     }
 
     /// Turns a plain GET into an item Get once long values have been seen, because they cost a plain GET an extra round
@@ -319,7 +319,7 @@ pub(crate) struct Owned {
 
 impl Owned {
     pub(crate) fn new(prepared: Prepared<'_>) -> Self {
-        let mut arguments = named(prepared.arguments.verb, &[]);
+        let mut arguments = command_for(prepared.arguments.verb, &[]);
         let item::Command { name, value, expiry, token, delta, initial, .. } = prepared.arguments;
         arguments.value.version = value.version;
         let arguments = item::Command { expiry, token, delta, initial, ..arguments };
@@ -361,13 +361,13 @@ fn scan_output(server: SocketAddr, status: Status, payload: &[u8]) -> Result<Out
 }
 
 #[inline]
-pub(crate) fn named(verb: Verb, name: &[u8]) -> item::Command<'_> {
+pub(crate) fn command_for(verb: Verb, name: &[u8]) -> item::Command<'_> {
     item::Command { verb, name, ..item::Command::default() }
 }
 
 #[inline]
 fn valued<'a>(verb: Verb, name: &'a [u8], bytes: &'a [u8], version: i32) -> item::Command<'a> {
-    item::Command { value: Value { bytes, version }, ..named(verb, name) }
+    item::Command { value: Value { bytes, version }, ..command_for(verb, name) }
 }
 
 fn store(verb: Verb, entry: Entry<'_>) -> Result<item::Command<'_>, ItemError> {
@@ -377,7 +377,7 @@ fn store(verb: Verb, entry: Entry<'_>) -> Result<item::Command<'_>, ItemError> {
 
 fn count(verb: Verb, counter: Counter<'_>) -> Result<item::Command<'_>, ItemError> {
     let Counter { key, delta, initial, ttl } = counter;
-    Ok(item::Command { delta, initial, expiry: expiry_of(ttl)?, ..named(verb, key) })
+    Ok(item::Command { delta, initial, expiry: expiry_of(ttl)?, ..command_for(verb, key) })
 }
 
 fn expiry_of(ttl: Option<Duration>) -> Result<Expiry, ItemError> {

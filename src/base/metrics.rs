@@ -43,7 +43,7 @@ macro_rules! metrics {
                 match self { $( $( Self::$variant => $doc, )* )* }
             }
 
-            /// Its place in the ledger.
+            /// The group that the metric is listed in.
             #[must_use]
             pub const fn group(self) -> Group {
                 match self { $( $( Self::$variant => Group::$group, )* )* }

@@ -365,7 +365,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
     /// Marks up to a few hundred deletes before this time and the watermark as [`Tombstone::Acknowledged`]. Returns how many it
     /// has examined.
-    fn acknowledge(&self, partition: u16, older_than: u64) -> usize;
+    fn acknowledge_tombstones(&self, partition: u16, older_than: u64) -> usize;
 
     /// For each absent member, sets the version times in which it may have received only some writes. A new period must end
     /// after every stored version.

@@ -156,7 +156,7 @@ pub fn encode_response(response: &Response<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends what precedes the value of a success.
+/// Appends the header of a successful reply: its message ID, its status and the length of its value.
 #[inline(always)]
 pub(super) fn push_success(id: &MessageId, bytes: usize, out: &mut Vec<u8>) {
     let mut head = [0; MESSAGE_ID_BYTES + 3];

@@ -11,7 +11,7 @@ pub type Stamp = u32;
 pub enum Request {
     /// Describe your copies of these partitions.
     Survey(Range<u16>),
-    /// List the key names in some of the surveyed copies.
+    /// List the key names in some of the copies that you described in your answer to [`Request::Survey`].
     List(ListRequest),
 }
 

@@ -74,7 +74,7 @@ pub struct Peer {
     heard_while_down: AtomicU64,
     /// The hash of the last layout that it advertised as settled.
     settled: AtomicU64,
-    /// In nanoseconds; see [`Peer::take_ahead`].
+    /// In nanoseconds; see [`Peer::take_clock_lag`].
     ahead: AtomicU64,
     /// Its typical read latency.
     pub usual_read: UsualDuration,
@@ -369,7 +369,7 @@ impl Peer {
 
     /// How much earlier than possible its frames arrived, if more than `allowed`. The local clock was frozen for that long.
     /// Each freeze is returned once.
-    pub fn take_ahead(&self, allowed: Duration) -> Option<Duration> {
+    pub fn take_clock_lag(&self, allowed: Duration) -> Option<Duration> {
         let ahead = Duration::from_nanos(self.ahead.load(Ordering::Relaxed));
         if ahead <= allowed {
             return None;
@@ -851,11 +851,11 @@ mod tests {
             }
             assert_eq!(check(&other, 1, time, time, time - lost + 1), Ok(()), "the sleeper hears everybody");
             let expected = (time == 7_000).then_some(Duration::from_millis(5_000));
-            assert_eq!(other.take_ahead(ALLOWED), expected, "{time}");
+            assert_eq!(other.take_clock_lag(ALLOWED), expected, "{time}");
             refused += u64::from(check(&sleeper, 1, time, time - lost, time + 1).is_err());
         }
         assert_eq!(refused, 10, "it is heard again after a second");
-        assert_eq!(sleeper.take_ahead(ALLOWED), None);
+        assert_eq!(sleeper.take_clock_lag(ALLOWED), None);
     }
 
     #[test]
@@ -890,7 +890,7 @@ mod tests {
         for time in (0..100).map(|count| count * 40) {
             let received = if time < 2_000 { time } else { time.max(3_000) - 1_000 };
             assert_eq!(check(&peer, 1, time + 1, time, received), Ok(()), "{time}");
-            told.extend(peer.take_ahead(ALLOWED).map(|ahead| (time, ahead.as_millis())));
+            told.extend(peer.take_clock_lag(ALLOWED).map(|ahead| (time, ahead.as_millis())));
         }
         assert_eq!(told, [(2_280, 281), (2_560, 280), (2_840, 280)]);
     }

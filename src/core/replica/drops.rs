@@ -14,7 +14,7 @@ pub(super) struct Allowance(AtomicUsize);
 
 impl Replica {
     /// Renews the allowance and continues to free the last dropped partition. Call it at the start of each controller tick.
-    pub fn resume_drops(&self) {
+    pub fn resume_partition_drops(&self) {
         self.free_dropped(self.journal.limits().drops_per_tick);
     }
 

@@ -148,10 +148,10 @@ impl Replica {
     }
 
     /// Marks a bounded number of tombstones as acknowledged, and takes the finished partitions off the list.
-    pub fn acknowledge(&self, partitions: &mut Vec<u16>, older_than: u64) {
+    pub fn acknowledge_tombstones(&self, partitions: &mut Vec<u16>, older_than: u64) {
         let mut marked = 0;
         while let Some(&partition) = partitions.last().filter(|_| marked < COLLECTED_MAX) {
-            let count = self.engine.acknowledge(partition, older_than);
+            let count = self.engine.acknowledge_tombstones(partition, older_than);
             partitions.pop_if(|_| count == 0);
             marked += count;
         }
@@ -269,7 +269,7 @@ mod tests {
         replica.sweep(Horizons { urgent_deletes: u64::MAX, ..<_>::default() });
         let refused = (3 * kept..).find(|number| !set(&replica, *number, (4, 0), 1_000)).unwrap();
         assert!((kept - 256..=kept).contains(&replica.usage().tombstones), "{:?}", replica.usage());
-        replica.acknowledge(&mut vec![0], 4);
+        replica.acknowledge_tombstones(&mut vec![0], 4);
         assert!(set(&replica, refused, (4, 0), 1_000));
     }
 

@@ -198,12 +198,12 @@ impl Asking {
 
     /// Closes the connections that have timed out.
     pub(super) fn expire(&mut self, tools: &mut Tools) {
-        while let Some((member, step)) = self.late_one(tools.now()) {
+        while let Some((member, step)) = self.first_overdue(tools.now()) {
             self.close(member, if step == Step::Idle { End::Closed } else { End::TimedOut }, tools);
         }
     }
 
-    fn late_one(&self, now: Instant) -> Option<(MemberId, Step)> {
+    fn first_overdue(&self, now: Instant) -> Option<(MemberId, Step)> {
         let mut late = self.connections().filter(|(_, connection)| connection.pipe.deadline <= now);
         late.next().map(|(member, connection)| (member, connection.step))
     }

@@ -76,7 +76,7 @@ pub(crate) struct Connections {
 /// One connection.
 pub(crate) struct Entry {
     id: u64,
-    pub(crate) is_stream: bool,
+    pub(crate) is_native_protocol: bool,
     pub(crate) opened_at: Instant,
     /// The poll reports input only once, so this stays set until a read comes short. After a hangup, until it returns nothing.
     is_readable: AtomicBool,
@@ -119,7 +119,7 @@ impl Entry {
     pub(crate) fn new(id: u64, client: ClientSocket, connection: Connection) -> Self {
         Self {
             id,
-            is_stream: connection.is_stream(),
+            is_native_protocol: connection.is_native_protocol(),
             opened_at: connection.active_at(),
             is_readable: false.into(),
             has_hung_up: false.into(),
@@ -341,7 +341,7 @@ impl Connections {
 
     /// The counter of the connections of this kind.
     pub(crate) fn count_of(&self, connection: &Connection) -> &AtomicUsize {
-        if connection.is_stream() { &self.stream_count } else { &self.count }
+        if connection.is_native_protocol() { &self.stream_count } else { &self.count }
     }
 
     /// When [`Connections::take_due`] should be called.

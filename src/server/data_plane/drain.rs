@@ -38,8 +38,11 @@ impl Drain {
         }
         let elapsed = now.since(self.started);
         for entry in connections.entries() {
-            let start =
-                if entry.is_stream { self.started } else { self.started.max(entry.opened_at + AGE_MIN) };
+            let start = if entry.is_native_protocol {
+                self.started
+            } else {
+                self.started.max(entry.opened_at + AGE_MIN)
+            };
             if start <= now {
                 connections.wind_down(&entry, now, IDLE_WAIT_MAX <= now.since(start));
             }

@@ -413,9 +413,9 @@ impl Engine for Ram {
         shard.lock().agreed(slot)
     }
 
-    fn acknowledge(&self, partition: u16, older_than: u64) -> usize {
+    fn acknowledge_tombstones(&self, partition: u16, older_than: u64) -> usize {
         let (shard, slot) = self.place(partition);
-        shard.lock().acknowledge(slot, older_than)
+        shard.lock().acknowledge_tombstones(slot, older_than)
     }
 
     fn retain_tombstones_in(&self, table: &Arc<RetainedTombstones>) {

@@ -138,25 +138,25 @@ fn run(arguments: Arguments, report: &mut Report) -> Result<(), Failure> {
         Command::Remove { key, token: None } => session.remove(&key),
         Command::Remove { key, token: Some(token) } => session.remove_with_token(&key, token),
         Command::Item(command) => session.item_command(command),
-        Command::GetMany(keys) => session.many().get(&bytes_of_keys(&keys)?),
+        Command::GetMany(keys) => session.multi_key_run().get(&bytes_of_keys(&keys)?),
         Command::PutMany { file } => {
             let format = arguments.format.into();
             let records = many_keys::read_records(&file.unwrap_or_else(|| "-".into()), format);
-            session.many().put(&records?)
+            session.multi_key_run().put(&records?)
         }
         Command::SetMany { file, ttl } => {
             let records =
                 many_keys::read_records(&file.unwrap_or_else(|| "-".into()), arguments.format.into())?;
-            session.many().set(&records, ttl)
+            session.multi_key_run().set(&records, ttl)
         }
         Command::Batch { file } => {
             let lines = many_keys::read_batch(&file.unwrap_or_else(|| "-".into()), arguments.format.into())?;
-            session.many().batch(&lines)
+            session.multi_key_run().batch(&lines)
         }
         Command::Scan { prefix, key_hex } => {
             session.scan(&bytes_of_key(&prefix.unwrap_or_default(), key_hex)?)
         }
-        Command::RemoveMany(keys) => session.many().remove(&bytes_of_keys(&keys)?),
+        Command::RemoveMany(keys) => session.multi_key_run().remove(&bytes_of_keys(&keys)?),
         Command::Alive(reach) => session.each(&reach, Operation::IsAlive),
         Command::Pid(reach) => session.each(&reach, Operation::GetPid),
         Command::Members(reach) => session.each(&reach, Operation::GetMembershipCount),
@@ -203,7 +203,7 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    fn many(self) -> many_keys::Run<'a> {
+    fn multi_key_run(self) -> many_keys::Run<'a> {
         many_keys::Run { client: self.client, report: self.report, limit: self.limit }
     }
 

@@ -66,7 +66,7 @@ impl TombstoneGc {
     pub(super) fn review_acknowledgements(&self, turn: &mut Turn<'_>) {
         let state = &mut *self.acknowledgements.lock();
         state.fsync_age.advance(turn.now, self.replica.journal.log());
-        self.replica.acknowledge(&mut state.to_mark.0, state.to_mark.1);
+        self.replica.acknowledge_tombstones(&mut state.to_mark.0, state.to_mark.1);
         if DEPARTURES_EVERY <= turn.now.since(state.departures_at) {
             state.departures_at = turn.now;
             let has_absences = self.review_departures(turn, state);

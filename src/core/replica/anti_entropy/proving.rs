@@ -72,7 +72,8 @@ impl State {
 }
 
 impl Partner {
-    /// Whether this node has all values that the member had after a gap. If that is unknown, they are compared soon.
+    /// Whether this node has copied all the member's values since `gap_until`, the end of a period in which it may have missed
+    /// writes. If the two copies have not been compared since then, this schedules a comparison.
     fn was_copied_after(&mut self, partition: u16, gap_until: Instant) -> bool {
         let Some(item) = self.items.get_mut(&partition) else { return false };
         if item.asked_at.max(item.verified_at) < gap_until && self.unanswered_since.is_none() {

@@ -115,8 +115,9 @@ impl Table {
         self.0.retain(|row| !row.partitions.is_empty());
     }
 
-    /// The receipts inherited by a copy that has all the holder's values before `until`. A receipt for a log's length
-    /// cannot be capped at a checkpoint, so it is left out unless the log ends by `until`.
+    /// This table's receipts, each capped at `until`. Another copy inherits them once it has all values before `until` from the
+    /// table's owner. A receipt that counts the bytes of a log, not checkpoints, cannot be capped. It is left out unless that
+    /// log ends by `until`.
     pub(super) fn limited_to(&self, until: Checkpoint) -> impl Iterator<Item = Receipt> {
         self.0.iter().map(move |row| {
             let mut limited = Receipt { until: row.until.min(until), ..row.clone() };

@@ -44,7 +44,7 @@ pub(crate) struct GroupCommitted(());
 
 impl GroupCommitted {
     /// The permission to acknowledge one mutation of the group with this status.
-    pub(crate) fn one(&self, status: Status) -> Committed {
+    pub(crate) fn with_status(&self, status: Status) -> Committed {
         Committed(status)
     }
 }

@@ -61,8 +61,9 @@ impl Connections {
 
     /// Closes an unproven stream, or else the longest idle one. Returns its source, and whether it was unproven.
     pub(crate) fn displace_stream(&self, now: Instant, shortage: Shortage) -> Option<(SocketAddr, bool)> {
-        let streams =
-            Vec::from_iter(self.table.read().iter().flatten().filter(|entry| entry.is_stream).cloned());
+        let streams = Vec::from_iter(
+            self.table.read().iter().flatten().filter(|entry| entry.is_native_protocol).cloned(),
+        );
         let (mut unproven, mut idle) = (Vec::new(), Vec::new());
         for entry in &streams {
             // One that a thread is serving is not idle.

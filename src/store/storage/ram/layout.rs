@@ -127,7 +127,7 @@ impl Header {
     }
 
     /// The six bits that hold the epoch. `values=disk` keeps its own state there.
-    pub(super) fn mark(&self) -> u8 {
+    pub(super) fn epoch_bits(&self) -> u8 {
         self.flags >> EPOCH_SHIFT
     }
 

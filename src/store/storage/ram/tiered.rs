@@ -358,8 +358,8 @@ impl Engine for Tiered {
         self.ram.agreed(partition)
     }
 
-    fn acknowledge(&self, partition: u16, older_than: u64) -> usize {
-        self.ram.acknowledge(partition, older_than)
+    fn acknowledge_tombstones(&self, partition: u16, older_than: u64) -> usize {
+        self.ram.acknowledge_tombstones(partition, older_than)
     }
 
     fn retain_tombstones_in(&self, table: &Arc<RetainedTombstones>) {

@@ -161,7 +161,13 @@ impl Coordinator {
             let GroupedWrite { ref client, request, kind, .. } = *write;
             let finished = Finished { client, request, kind, payload: group.writes.bytes(&write.payload) };
             let replicas = group.targets_of(place).filter_map(|target| view.index_of(target.member));
-            replies.add(self, turn, &finished, committed.one(kind.status(group.existed(place))), replicas);
+            replies.add(
+                self,
+                turn,
+                &finished,
+                committed.with_status(kind.status(group.existed(place))),
+                replicas,
+            );
         }
         replies.send(&self.shared, turn);
         if self.shared.watch.is_on(turn.now) {

@@ -18,7 +18,7 @@ pub(super) struct Permit(Arc<Leadership>);
 #[derive(Debug, Default)]
 struct Leadership {
     is_held: AtomicBool,
-    /// Until when clients may retry what a member executed after this node had handed over to it.
+    /// Until when clients may retry writes that an interim leader executed. Only that member may have their completion records.
     retries_until: AtomicCell<Instant>,
     /// Until when clients may retry a write that a failed leader has left unfinished.
     read_first_until: AtomicCell<Instant>,

@@ -91,8 +91,8 @@ impl FrontEnd {
         self.reads.insert(token, Instant::from_nanos(expires_at), op);
     }
 
-    /// Ends a read that got no response, and counts it as dropped for `reason`. If only a miss was to be reported, it
-    /// counts as a hit.
+    /// Ends a read that got no response, and counts it as dropped for `reason`. A replica that was told to answer the client
+    /// directly stays silent on a hit, so a read that waits for one counts as a hit instead.
     pub(super) fn give_up_read(&self, turn: &Turn<'_>, op: &ReadOp, reason: Metric) {
         self.release(turn, op);
         if op.asked.iter().any(|asked| asked.state == AskedState::Waiting(ReadRole::AnswerOnly)) {

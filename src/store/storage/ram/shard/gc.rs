@@ -107,8 +107,8 @@ impl Shard {
         self.partitions.get(slot).map_or(0, Partition::agreed)
     }
 
-    /// See [`Engine::acknowledge`](crate::storage::Engine::acknowledge).
-    pub(in super::super) fn acknowledge(&mut self, slot: usize, older_than: u64) -> usize {
+    /// See [`Engine::acknowledge_tombstones`](crate::storage::Engine::acknowledge_tombstones).
+    pub(in super::super) fn acknowledge_tombstones(&mut self, slot: usize, older_than: u64) -> usize {
         let mut mark = |kind| {
             self.take_due(slot, kind, older_than, SWEEP_MAX, |shard, place, found| {
                 shard.mark(place, found, Acknowledged)

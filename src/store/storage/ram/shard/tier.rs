@@ -52,7 +52,7 @@ impl State {
     }
 
     pub(super) fn of(header: &Header) -> Self {
-        match (header.mark() >> 4, header.mark() & 15) {
+        match (header.epoch_bits() >> 4, header.epoch_bits() & 15) {
             (0, tag) => Self::Resident { tag: tag.checked_sub(1) },
             (1, _) => Self::Unwritten,
             (2, reads) => Self::Hot { reads },

@@ -77,10 +77,10 @@ fn tombstones_that_must_stay_do_not_hold_up_others_and_a_sweep_ends() {
 fn acknowledged_tombstones_count_as_reclaimable_until_they_go() {
     let (engine, _) = engine(16 << 20);
     numbers_of(0, 1_000).for_each(|number| _ = remove(&engine, number, 10));
-    assert_eq!(engine.acknowledge(0, 11), 0, "nothing is agreed");
+    assert_eq!(engine.acknowledge_tombstones(0, 11), 0, "nothing is agreed");
     engine.agree(0, 10);
     let digest = engine.digest(0);
-    while 0 < engine.acknowledge(0, 11) {}
+    while 0 < engine.acknowledge_tombstones(0, 11) {}
     let usage = engine.usage();
     assert_eq!((usage.by_kind, engine.digest(0), engine.size(0).live_bytes), ([0, 0, 1_000, 0], digest, 0));
     assert!(usage.live_bytes - usage.reclaimable_bytes < 1_000, "{usage:?}");
