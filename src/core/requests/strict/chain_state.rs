@@ -85,6 +85,7 @@ impl<W> ChainState<W> {
 
     /// Continues the numbering of the previous process.
     pub fn resume_after(&mut self, applied: Sequence) {
+        debug_assert!(self.is_drained(), "unconfirmed writes keep their numbers");
         self.applied = applied;
     }
 
@@ -167,6 +168,7 @@ impl<W> ChainState<W> {
         if !self.is_tail() {
             self.unconfirmed.push_back(write());
         }
+        debug_assert!(!self.is_tail() || self.is_drained(), "the tail keeps no unconfirmed write");
         self.applied += 1;
         self.applied
     }
@@ -256,6 +258,15 @@ impl<W> ChainState<W> {
 
     fn step(&mut self, may: bool, phase: Phase) -> bool {
         if may {
+            debug_assert!(self.phase != Phase::Sealed, "a seal ends only with its epoch");
+            debug_assert!(
+                self.is_head() || !matches!(phase, Phase::Frozen(_) | Phase::Sealed),
+                "only the head freezes or seals"
+            );
+            debug_assert!(
+                self.place.is_none() || phase != Phase::Offered,
+                "a member does not offer its copy"
+            );
             self.phase = phase;
         }
         may

@@ -202,6 +202,11 @@ impl Chains {
             (Some(before), Change::UpdateLogs(update, log_update)) => {
                 let mut next = before.updated(update, before.epoch + 1);
                 next.logs.as_mut()?.apply(log_update, &mut next.chains, next.epoch);
+                debug_assert!(next.has_new_epochs_since(before), "a changed chain has the new epoch");
+                debug_assert!(
+                    next.has_one_log_each() || !before.has_one_log_each(),
+                    "a partition stays in exactly one log"
+                );
                 Some(next)
             }
             (Some(before), Change::Resume(update, choices)) => {
@@ -263,6 +268,7 @@ impl Chains {
                 chain.replace(members, self.epoch);
             }
         }
+        debug_assert!(self.has_new_epochs_since(before), "a changed chain has the new epoch");
         self
     }
 
@@ -292,7 +298,40 @@ impl Chains {
             next.voters.clone_from(voters);
         }
         update.prune.iter().for_each(|id| next.prune(*id));
+        debug_assert!(next.has_new_epochs_since(self), "a changed chain has the new epoch");
+        debug_assert!(
+            next.logs.is_some() || next.has_ended_epochs_of_restarts(self),
+            "a restart ends the epoch of the member's chains"
+        );
+        debug_assert!(
+            next.chains.iter().flat_map(Chain::holders).all(|id| next.members.contains_key(&id)),
+            "chains refer only to listed members"
+        );
+        debug_assert!(
+            next.has_one_log_each() || !self.has_one_log_each(),
+            "a partition stays in exactly one log"
+        );
         next
+    }
+
+    /// Whether each chain has this value's epoch, or else the epoch and the members that it had `before`.
+    fn has_new_epochs_since(&self, before: &Self) -> bool {
+        self.chains.iter().zip(&before.chains).all(|(new, old)| {
+            new.epoch == self.epoch
+                || (new.epoch, &new.members, new.needs_two) == (old.epoch, &old.members, old.needs_two)
+        })
+    }
+
+    /// Whether each chain has this value's epoch if one of its members had another process `before`.
+    fn has_ended_epochs_of_restarts(&self, before: &Self) -> bool {
+        let is_same = |id: &Id| before.members.get(id).is_some_and(|old| self.lists(*id, &old.process));
+        self.chains.iter().all(|chain| chain.epoch == self.epoch || chain.members.iter().all(is_same))
+    }
+
+    /// Whether each partition is in one log, with `backups`. [`Chains::decode`] does not check that, so assertions require
+    /// only that a change preserves it.
+    fn has_one_log_each(&self) -> bool {
+        self.logs.as_ref().is_none_or(|logs| logs.covers_once(&self.chains))
     }
 
     /// Applies a proposal. One that cannot be granted still ends the chain's epoch, because the sealed head waits for that.
@@ -470,6 +509,7 @@ impl Chain {
     }
 
     fn replace(&mut self, members: Ids, epoch: Epoch) {
+        debug_assert!(members.len() <= CHAIN_MAX, "no node would decode a longer chain");
         self.former = self
             .holders()
             .filter(|id| !members.contains(id))

@@ -87,6 +87,10 @@ impl Completions {
     pub fn sweep(&mut self) {
         self.sweeps += 1;
         let age = |record: u64| self.sweeps.wrapping_sub(record >> STATUS_BITS) & STAMP_MASK;
+        debug_assert!(
+            self.records.iter().all(|record| (1..=u64::from(SWEEPS_PER_WINDOW) + 1).contains(&age(*record))),
+            "a record is dropped before its stamp wraps"
+        );
         self.records.retain(|record| age(*record) <= u64::from(SWEEPS_PER_WINDOW));
         self.records.shrink_to(self.records.len() + self.records.len() / 2, hash_of);
     }

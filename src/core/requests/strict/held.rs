@@ -51,6 +51,7 @@ impl Held {
         let mut body = Vec::new();
         Body::Request(request).encode(&mut body);
         let (mut queue, bytes) = (self.0.lock(), body.len() + HELD_OVERHEAD_BYTES);
+        debug_assert_eq!(queue.requests.is_empty(), queue.bytes == 0, "only held requests take memory");
         if HELD_BYTES_MAX < queue.bytes + bytes {
             return false;
         }
@@ -73,6 +74,11 @@ impl Held {
     pub(super) fn take_due(&self, now: Instant, timer: &Deadline) -> Vec<HeldRequest> {
         let mut queue = self.0.lock();
         if queue.retry_at <= now {
+            debug_assert_eq!(
+                queue.bytes,
+                queue.requests.iter().map(|it| it.body.len() + HELD_OVERHEAD_BYTES).sum::<usize>(),
+                "each held request is counted once"
+            );
             return std::mem::take(&mut *queue).requests;
         }
         if !queue.requests.is_empty() {

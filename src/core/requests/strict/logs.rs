@@ -83,6 +83,18 @@ impl Logs {
                 .all(|(partition, _)| usize::from(partition) < partitions)
     }
 
+    /// Whether each partition is either in its master's live log or in exactly one dead log.
+    pub(super) fn covers_once(&self, chains: &[Chain]) -> bool {
+        let mut counts = vec![0_usize; chains.len()];
+        for (partition, _) in self.dead.values().flat_map(DeadLog::partitions) {
+            counts[usize::from(partition)] += 1;
+        }
+        chains.iter().zip(counts).all(|(chain, count)| {
+            count == usize::from(chain.members.is_empty())
+                && chain.members.iter().all(|id| self.of(*id).is_some())
+        })
+    }
+
     /// Ends the logs of the members that are no longer active with the same process, and begins one for each active member
     /// without. A deactivated process may still run, but its log can be fenced at any time, so it starts afresh too.
     pub(super) fn follow_members(

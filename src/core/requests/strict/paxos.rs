@@ -131,6 +131,10 @@ impl Proposer {
             Vote::Refused(_) | Vote::Promised(..) | Vote::Accepted(_) => return Step::Wait,
         }
         self.votes.insert(from);
+        debug_assert!(
+            self.votes.iter().all(|id| self.voters.contains(id)),
+            "only voters count towards a quorum"
+        );
         if self.votes.len() < self.quorum {
             Step::Wait
         } else if self.is_accepting {

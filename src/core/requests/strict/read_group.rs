@@ -57,6 +57,7 @@ impl ReadGroup {
         request: &Request<'_>,
         response: Option<&Response<'_>>,
     ) {
+        debug_assert!(self.reads.len() < u64::BITS as usize, "each read has a bit in the masks");
         if self.reads.is_empty() {
             self.reads.reserve_exact(1);
         } else if self.reads.len() == 1 {

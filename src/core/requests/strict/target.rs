@@ -64,6 +64,10 @@ impl<'a> Targets<'a> {
         let has_target = members.len() == target.len();
         let missing = wanted.saturating_sub(members.len());
         members.extend(old.iter().filter(|id| !target.contains(id)).take(missing));
+        debug_assert!(
+            wanted <= members.len() || old.iter().all(|id| members.contains(id)),
+            "a planned change does not shorten a chain below the replica count"
+        );
         let is_complete = has_target && target.len() == wanted;
         let is_step = match joining {
             Some(id) => members.contains(&id),
