@@ -82,6 +82,10 @@ impl ClosedSegments {
 
     /// Adds the former head, whose entries end at this log offset.
     pub fn push(&mut self, now: Instant, head: &Stream, log_end: u64) {
+        debug_assert!(
+            self.last.is_none_or(|(last, _)| last < head.name.segment),
+            "segments are closed once, in order"
+        );
         let length = head.committed();
         let holders = head.followers.iter().map(|it| Holder {
             backup: it.backup,

@@ -188,12 +188,14 @@ impl Replicator {
         members: &[Candidate],
         sizes: impl FnOnce() -> Vec<(u16, Size)>,
     ) {
+        debug_assert!(self.needs_head(), "a head is replaced only when it has failed or drained");
         let followers = || self.head.iter().flat_map(|(head, _)| &head.followers);
         followers().filter(|it| it.has_failed).for_each(|it| self.scatter.avoid(now, it.backup.id));
         let load = |id| self.closed.held_by(id) + followers().filter(|it| it.backup.id == id).count();
         let Some(backups) = self.scatter.choose(now, members, (self.settings.backups, &[]), load) else {
             return;
         };
+        debug_assert_eq!(backups.len(), self.settings.backups, "a head has all its backups");
         (self.previous, self.is_retired) = (None, false);
         if let Some((mut old, _)) = self.head.take().filter(|_| self.rollover.step() == Step::Write) {
             old.take_uncommitted().rev().for_each(|entries| self.queue.push_front(entries));
@@ -223,6 +225,7 @@ impl Replicator {
 
     /// Begins a round with all entries so far.
     pub fn begin_round(&mut self, log: &Log) {
+        debug_assert!(!self.is_busy(), "one round runs at a time");
         let end = log.end();
         while self.taken < end
             && let Some((mut entries, batch_end)) = log.take_entries()
@@ -253,7 +256,13 @@ impl Replicator {
         let Some((head, digest)) = self.head.as_mut().filter(|_| self.rollover.step() == Step::Write) else {
             return false;
         };
+        debug_assert!(
+            self.previous.is_none(),
+            "a head takes writes only after its predecessor is closed or abandoned"
+        );
+        debug_assert_eq!(head.name.segment, self.rollover.head(), "only the newest segment takes writes");
         if let Some(end) = head.commit(quorum) {
+            debug_assert!(end <= self.taken, "only entries that a round has taken are committed");
             self.committed = end;
             self.unsynced.push_back((head.name.segment, head.committed(), end));
             log.note_replicated(end);

@@ -87,5 +87,9 @@ impl Rollover {
         if self.step == from {
             self.step = to;
         }
+        debug_assert!(
+            self.step != Step::Close || self.may_close,
+            "only an anchor replaces a head that cannot be closed"
+        );
     }
 }

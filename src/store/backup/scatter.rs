@@ -76,6 +76,10 @@ impl Scatter {
             let (best, _) = sample.min_by_key(|(_, it)| (rank(it), load(it.backup.id)))?;
             chosen.push(others.swap_remove(best));
         }
+        debug_assert!(
+            chosen[held..].iter().all(|it| !hold.contains(&it.backup.id)),
+            "a holder gets no second copy"
+        );
         Some(chosen[held..].iter().map(|it| it.backup).collect())
     }
 }

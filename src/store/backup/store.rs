@@ -126,6 +126,7 @@ impl Copy {
 
     /// Appends whole chunks.
     fn extend(&mut self, now: Instant, name: Name, bytes: &[u8]) {
+        debug_assert!(self.valid.is_none(), "a quarantined copy does not grow");
         // A trailer travels alone, so a value that ends with the same bytes cannot pass for one.
         self.is_closed = bytes.len() == CHUNK_HEAD_BYTES
             && bytes == chunk_head(name, self.received as usize, Kind::Trailer, &[]);
@@ -135,6 +136,11 @@ impl Copy {
         }
         self.buffer.extend_from_slice(bytes);
         self.received += bytes.len() as u32;
+        debug_assert_eq!(
+            self.written as usize + self.writing.len() + self.buffer.len(),
+            self.received as usize,
+            "each received byte is in the file or in a buffer"
+        );
         self.dirty_since.get_or_insert(now);
         if self.is_closed {
             self.urgent = self.received;

@@ -112,6 +112,17 @@ impl Stream {
 
     /// Appends a chunk.
     pub fn push(&mut self, kind: Kind, payload: Bytes, log_end: Option<u64>) {
+        debug_assert_eq!(kind == Kind::Header, self.length == 0, "a segment has one header, at its start");
+        debug_assert_eq!(
+            kind == Kind::Entries,
+            log_end.is_some(),
+            "exactly the chunks of entries have a log offset"
+        );
+        debug_assert_eq!(
+            self.chunks.back().map_or(self.committed, Chunk::end),
+            self.length,
+            "a chunk follows the one before it"
+        );
         let head = chunk_head(self.name, self.length as usize, kind, &payload);
         let chunk = Chunk { at: self.length, head, payload, log_end };
         self.length = chunk.end();
@@ -181,6 +192,10 @@ impl Stream {
         while let Some(chunk) = self.chunks.pop_front_if(|chunk| quorum <= count(chunk.end())) {
             (self.committed, log_end) = (chunk.end(), chunk.log_end.or(log_end));
         }
+        debug_assert!(
+            self.chunks.front().is_none_or(|chunk| chunk.at == self.committed),
+            "a chunk is kept until it is committed"
+        );
         log_end
     }
 
@@ -202,6 +217,11 @@ impl Stream {
             is_waiting = true;
             let (to, incarnation) = (it.backup.id, it.backup.incarnation);
             let append = |at, stamp| Append { name: self.name, incarnation, at, stamp, wants_sync };
+            debug_assert!(it.received <= it.sent, "acknowledged bytes are not sent again");
+            debug_assert!(
+                (WINDOW_BYTES_MIN..=WINDOW_BYTES_MAX).contains(&it.window_bytes),
+                "the congestion window stays within its limits"
+            );
             let first = self.chunks.partition_point(|chunk| chunk.at < it.sent);
             for chunk in
                 self.chunks.range(first..).take_while(|chunk| chunk.at < it.received + it.window_bytes)

@@ -222,6 +222,10 @@ impl Buffer {
     fn merge(&self, merged: &mut Merged, next_epoch: impl FnOnce(u64) -> u64) {
         let mut taken = std::mem::take(&mut merged.spare);
         taken.resize_with(STRIPES, Stripe::default);
+        debug_assert!(
+            taken.iter().all(|it| it.bytes.is_empty() && it.marks.is_empty()),
+            "spare stripes are empty"
+        );
         let locked = self.stripes.each_ref().map(|stripe| stripe.lock());
         let epoch = self.epoch.load(Ordering::Relaxed);
         self.epoch.store(next_epoch(epoch), Ordering::Relaxed);
@@ -276,6 +280,10 @@ impl Merged {
     fn interleave(&mut self, stripes: &[Stripe], epoch: u64, batch_bytes_max: usize) {
         // The position and the stripe of an entry as one number. A merge covers far less than 4 GiB.
         let base = self.end;
+        debug_assert!(
+            stripes.iter().all(|stripe| base < stripe.marks[0].position.end),
+            "no entry gets an offset that an earlier merge has passed"
+        );
         let key_of = |stripe: usize, index: usize| {
             stripes[stripe].marks.get(index).map_or(u64::MAX, |Mark { position, .. }| {
                 ((position.end - base) << u32::BITS)
@@ -296,9 +304,14 @@ impl Merged {
             consumed[next] = (index + 1, end);
             heads.set(next, key_of(next, index + 1));
         }
+        debug_assert!(
+            stripes.iter().zip(consumed).all(|(it, done)| done == (it.marks.len(), it.bytes.len())),
+            "a merge takes every entry of its stripes"
+        );
     }
 
     fn push(&mut self, epoch: u64, mark: Mark, entry: &[u8], batch_bytes_max: usize) {
+        debug_assert!(self.end <= mark.position.end, "entries are merged in the order of their offsets");
         self.latest = self.latest.max(mark.time);
         self.end = mark.position.end;
         if mark.changes_data {
@@ -327,6 +340,7 @@ impl Merged {
 
 impl Batch {
     fn new(epoch: u64, mut bytes: Vec<u8>) -> Self {
+        debug_assert!(bytes.is_empty(), "a recycled buffer keeps nothing of its last batch");
         bytes.resize(BATCH_HEAD_BYTES, 0);
         Self { epoch, bytes, ..Self::default() }
     }

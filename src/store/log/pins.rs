@@ -49,6 +49,7 @@ impl Log {
             return Err(Refusal::TooManyPins);
         }
         pins.entry(id).or_insert(Pin { state: State::Waiting(self.end()), idle_since: None });
+        debug_assert!(pins.len() <= PINS_MAX, "the number of pins is bounded");
         Ok(())
     }
 

@@ -366,6 +366,7 @@ impl Writer {
             (Outcome::Done, Then::Nothing) => {}
             (Outcome::Done, Then::Written(_)) => log.note_written(self.written),
             (Outcome::Done, Then::Made(slot)) => {
+                debug_assert_eq!(slot, self.made, "slots are numbered without gaps");
                 (self.made, self.refused_at) = (slot + 1, None);
                 self.free.push(slot);
             }
@@ -386,6 +387,12 @@ impl Writer {
                 self.follow_epochs(now, log);
             }
         }
+        debug_assert_eq!(self.filled.len(), self.segments.len(), "each segment has a size");
+        debug_assert_eq!(
+            self.closed_at.len(),
+            self.segments.len().saturating_sub(1),
+            "all segments but the newest are closed"
+        );
         // The slots of a dropped pin stand in for the one that could not be made.
         let outcome = if self.withhold_pinned(log) { Outcome::Done } else { outcome };
         if self.spares() <= self.free.len() {
@@ -458,6 +465,8 @@ impl Writer {
     }
 
     fn write(&mut self, now: Instant, log: &Log, batch: Batch) {
+        debug_assert!(!self.is_new, "no entry is written before startup is complete");
+        debug_assert!(!self.is_followed, "no batch follows the one that ends a segment");
         // The last page is reserved for the batch that ends the segment.
         let end = self.at + pages_of(batch.entry_bytes());
         if self.segment_bytes() - PAGE_BYTES < end || self.has_damage_from(self.newest()) {
@@ -466,6 +475,7 @@ impl Writer {
         }
         let written = batch.entry_bytes();
         let Batch { epoch, latest, wiped_at, bytes, end: log_end } = batch;
+        debug_assert!(self.written <= log_end, "batches are written in the order of their offsets");
         self.written = log_end;
         // When closing, entries need a later batch that records that they are fsynced.
         self.is_closing &= self.unsynced_since.is_some() || 0 < written;
@@ -526,6 +536,11 @@ impl Writer {
             self.free.compact_sort_by(|a, b| b.cmp(a));
         }
         let Some(slot) = self.free.pop() else { return self.make_slot(now) };
+        debug_assert!(!self.segments.contains(&slot), "a needed segment is not overwritten");
+        debug_assert!(
+            !self.free.contains(&slot) && !self.leaving.contains(&slot) && !self.withheld.contains(&slot),
+            "an unused slot is listed once"
+        );
         self.write_tail();
         let segment = self.first + self.segments.len() as u64;
         let head = Head { log: self.log, segment, generation: self.generation };
@@ -650,6 +665,7 @@ impl Writer {
         self.filled.drain(..count);
         self.closed_at.drain(..count);
         self.first += count as u64;
+        debug_assert!(!self.segments.is_empty(), "the newest segment is never released");
         if self.compaction_end.take_if(|end| *end < self.first).is_some() {
             log.compactions.fetch_add(1, Relaxed);
         }

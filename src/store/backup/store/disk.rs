@@ -57,6 +57,7 @@ impl Store {
         if lane == Lane::Write
             && let Some(name) = self.garbage.pop_first()
         {
+            debug_assert!(!self.copies.contains_key(&name), "the file of a listed copy is not deleted");
             return Some(Task::Remove(name));
         }
         if lane == Lane::Write && self.full_until.is_some_and(|until| now < until) {
@@ -103,6 +104,10 @@ impl Store {
             return None;
         };
         copy.synced = length;
+        debug_assert!(
+            copy.synced <= copy.written && copy.written <= copy.received,
+            "bytes are received, then written, then fsynced"
+        );
         if copy.is_marked() {
             self.heads.record(name, length)
         } else {

@@ -64,6 +64,10 @@ impl Writer {
             && (is_above_limit || spares + slack(self.segments.len()) < self.free.len())
         {
             self.free.retain(|slot| *slot != last);
+            debug_assert!(
+                !self.segments.contains(&last) && !self.withheld.contains(&last),
+                "a needed or pinned slot is not deleted"
+            );
             self.made = last;
             self.tasks.push_back((Task::Remove { slot: last }, Then::Nothing));
         } else if self.free.len() < spares && (self.made as usize) < self.slots_max(space) {

@@ -90,6 +90,10 @@ impl Writer {
         let freed = self.free.iter().find(|slot| self.repair.slots.contains(slot));
         if let Some(&slot) = freed.filter(|_| self.repair.recreate_at <= now) {
             self.repair.recreate_at = now + MAKE_SLOT_RETRY_AFTER;
+            debug_assert!(
+                !self.segments.contains(&slot),
+                "a damaged slot is recreated only after its segment is released"
+            );
             self.tasks.push_back((Task::Make { slot }, Then::Recreated(slot)));
             return true;
         }
