@@ -69,6 +69,13 @@ impl Table {
         }
         self.demote_predecessors(&new);
         self.0.retain(|row| !row.partitions.is_empty());
+        debug_assert!(
+            self.0
+                .iter()
+                .filter(|row| row.copy == new.copy)
+                .all(|row| row.partitions.iter().all(|partition| !new.partitions.contains(partition))),
+            "a partition is in at most one row of each copy"
+        );
         self.0.push(new);
         true
     }
@@ -172,6 +179,14 @@ impl Table {
             false
         });
         self.0.retain(|row| !logs.contains(&row.copy.0));
+        debug_assert!(
+            self.0.len() <= ROWS_MAX + EXPENDABLE_ROWS_MIN,
+            "a trimmed table is within its row limit"
+        );
+        debug_assert!(
+            self.0.iter().map(|row| row.partitions.as_bytes().len()).sum::<usize>() <= BYTES_MAX,
+            "a trimmed table fits into a log entry"
+        );
         dropped
     }
 }

@@ -137,6 +137,10 @@ impl Session {
     }
 
     pub(super) fn track(&mut self, record: Tracked) {
+        debug_assert!(
+            self.tracked.len() < self.tracked.capacity(),
+            "a tracked record's memory is already reserved"
+        );
         self.tracked.push_back(record);
     }
 

@@ -44,10 +44,15 @@ impl Table {
 
     /// Moves to a later epoch.
     pub(super) fn advance(&mut self, epoch: u64) {
+        debug_assert!(self.epoch <= epoch, "the epoch does not fall");
         if EPOCH_MASK < epoch - self.purged_in + EPOCHS_PER_WINDOW {
             self.purge_as_of(epoch);
         }
         self.epoch = epoch;
+        debug_assert!(
+            self.epochs_since_purge() + EPOCHS_PER_WINDOW <= EPOCH_MASK,
+            "a purge runs before any record's epoch wraps"
+        );
     }
 
     /// The slot that has this hash, or else the empty slot where it belongs, and the state of a live record there.
@@ -62,6 +67,11 @@ impl Table {
     /// Creates a record in the slot that [`Self::find`] returned. The table must not be full.
     #[inline]
     pub(super) fn insert(&mut self, index: usize, hash: u64, progress: Progress) {
+        debug_assert!(!self.is_full(), "a full table takes no record");
+        debug_assert!(
+            matches!(self.find(hash), (found, None) if found == index),
+            "a new record goes where lookups end, and replaces no live one"
+        );
         self.len += usize::from(self.slots[index] == 0);
         self.slots[index] =
             hash & FINGERPRINT_MASK | (self.epoch & EPOCH_MASK) << STATE_BITS | encode(progress);
@@ -69,12 +79,14 @@ impl Table {
 
     #[inline]
     pub(super) fn update(&mut self, index: usize, progress: Progress) {
+        debug_assert!(self.slots[index] != 0, "only an occupied slot is updated");
         self.slots[index] = self.slots[index] & !STATE_MASK | encode(progress);
     }
 
     /// Backward-shift deletion, which leaves no marker.
     #[inline]
     pub(super) fn remove(&mut self, mut hole: usize) {
+        debug_assert!(self.slots[hole] != 0, "only an occupied slot is removed");
         let mut index = self.next(hole);
         while self.slots[index] != 0 {
             if index.wrapping_sub(hole) <= index.wrapping_sub(self.home(self.slots[index])) {
@@ -113,6 +125,7 @@ impl Table {
                 }
             }
         }
+        debug_assert_eq!(self.occupied(), self.len, "a purge loses no live record");
     }
 
     pub(super) fn resize(&mut self, slots: usize) {
@@ -121,6 +134,12 @@ impl Table {
         for record in old.into_iter().filter(|record| *record != 0) {
             self.slots[self.probe(record)] = record;
         }
+        debug_assert_eq!(self.occupied(), self.len, "a resize loses no record");
+    }
+
+    /// Counts what `len` caches.
+    fn occupied(&self) -> usize {
+        self.slots.iter().filter(|record| **record != 0).count()
     }
 
     #[inline]
