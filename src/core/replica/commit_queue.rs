@@ -128,6 +128,7 @@ impl CommitQueue {
             }
             stays
         });
+        debug_assert_eq!(read, payloads.len(), "the payloads are those of the waiting datagrams");
         payloads.truncate(kept);
         self.note_fill(&queue);
         bytes_max <= read - kept

@@ -145,6 +145,7 @@ impl Hints {
         }
         self.budget.give(freed.saturating_sub(cost));
         kept.bytes = kept.bytes - freed + cost;
+        debug_assert!(kept.bytes <= self.bytes_max, "the size of all hints is bounded");
         let Queue { hints, timers, .. } = kept.by_replica.entry(replica).or_default();
         if let Some((_, due)) = hints.insert(write.key, hint).and_then(|old| old.sent) {
             timers.remove(&(due, write.key));
@@ -226,6 +227,10 @@ impl Hints {
             };
             timers.insert((at, *key));
         }
+        debug_assert!(
+            due.iter().all(|(key, _)| hints[key].sent.is_some_and(|(_, at)| timers.contains(&(at, *key)))),
+            "a hint that is sent gets a retransmission timer"
+        );
         due
     }
 
@@ -261,12 +266,21 @@ impl Hints {
         }
         let (cost, sent) = hints.remove(key).map_or((0, None), |hint| (hint.cost_bytes(), hint.sent));
         if let Some((_, due)) = sent {
+            debug_assert!(
+                timers.contains(&(due, *key)),
+                "a sent hint keeps its timer until it is acknowledged"
+            );
             timers.remove(&(due, *key));
         }
         if hints.is_empty() {
             kept.by_replica.remove(&replica);
         }
         kept.bytes -= cost;
+        debug_assert_eq!(
+            kept.by_replica.is_empty(),
+            kept.bytes == 0,
+            "a member has a queue only while it has hints"
+        );
         self.budget.give(cost);
         true
     }
@@ -330,6 +344,15 @@ impl Hints {
         }
         kept.by_replica.retain(|_, queue| !queue.hints.is_empty());
         kept.bytes -= bytes;
+        debug_assert_eq!(
+            kept.bytes,
+            kept.by_replica
+                .values()
+                .flat_map(|queue| queue.hints.values())
+                .map(Hint::cost_bytes)
+                .sum::<usize>(),
+            "each hint is counted once"
+        );
         self.budget.give(bytes);
         swept
     }

@@ -231,6 +231,8 @@ impl Witnesses {
         if of_key.is_empty() {
             by_key.remove(key);
         }
+        // `len` changes only under the lock.
+        debug_assert_eq!(by_key.is_empty(), self.is_empty(), "reads skip the table only while it is empty");
     }
 
     /// When to call [`Self::take_due`] next.
@@ -246,6 +248,15 @@ impl Witnesses {
         }
         let mut by_key = self.by_key.lock();
         let mut due = Vec::new();
+        debug_assert!(
+            by_key.values().all(|of_key| !of_key.is_empty()),
+            "a key without a witnessed write blocks no read"
+        );
+        debug_assert_eq!(
+            by_key.values().flatten().count(),
+            self.len(),
+            "each witnessed write is counted once"
+        );
         let mut earliest = Instant::FAR;
         for witnessed in by_key.values_mut().flatten() {
             if witnessed.due <= now {

@@ -70,6 +70,7 @@ impl Index {
     /// Adds an entry. The index must not [be full](Self::is_full).
     #[inline]
     pub(super) fn insert(&mut self, hash: u32, head: u32) {
+        debug_assert!(!self.is_full(), "a full index takes no entry");
         self.len += 1;
         for number in self.probes(hash) {
             let bucket = &mut self.buckets[number];
@@ -84,6 +85,10 @@ impl Index {
     }
 
     pub(super) fn set(&mut self, position: usize, head: u32) {
+        debug_assert!(
+            self.buckets[position / BUCKET_ENTRIES].tags[position % BUCKET_ENTRIES] != 0,
+            "only a used position gets another address"
+        );
         self.buckets[position / BUCKET_ENTRIES].heads[position % BUCKET_ENTRIES] = head;
     }
 
@@ -95,6 +100,11 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, hash: u32, position: usize) {
+        debug_assert_eq!(
+            self.buckets[position / BUCKET_ENTRIES].tags[position % BUCKET_ENTRIES],
+            tag(hash),
+            "an entry is removed under the hash that it was inserted with"
+        );
         for number in self.probes(hash).take_while(|number| *number != position / BUCKET_ENTRIES) {
             self.buckets[number].overflows -= 1;
         }
@@ -137,6 +147,7 @@ impl Index {
 
     /// An empty index of this size, which must be a power of two.
     pub(super) fn of_bytes(bytes: usize) -> Self {
+        debug_assert!(bytes.is_power_of_two(), "probe sequences need a power of two to visit every bucket");
         Self { buckets: vec![Bucket::default(); bytes / size_of::<Bucket>()].into(), len: 0 }
     }
 

@@ -47,6 +47,7 @@ impl MinTree {
         if self.levels[0].len() <= index {
             self.grow(index + 1);
         }
+        debug_assert!(self.has_minima_above(index), "each inner node is the minimum of its children");
         for level in 0..LEVELS {
             let old = std::mem::replace(&mut self.levels[level][index], time);
             index /= FANOUT;
@@ -59,6 +60,15 @@ impl MinTree {
                     self.levels[level][index * FANOUT..].iter().take(FANOUT).copied().fold(NEVER, u64::min);
             }
         }
+    }
+
+    /// Whether each ancestor of a leaf is the minimum of its children.
+    fn has_minima_above(&self, mut index: usize) -> bool {
+        (1..LEVELS).all(|level| {
+            index /= FANOUT;
+            let children = self.levels[level - 1][index * FANOUT..].iter().take(FANOUT);
+            children.min() == Some(&self.levels[level][index])
+        })
     }
 
     fn grow(&mut self, mut nodes: usize) {

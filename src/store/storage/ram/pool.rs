@@ -219,6 +219,11 @@ impl Pool {
         } else if remaining < self.needed_bytes() {
             return false;
         }
+        debug_assert_eq!(
+            stack.open.last().copied(),
+            Some(stack.chunks.len() - 1),
+            "the free top chunk is the last open one"
+        );
         stack.open.pop_last();
         let _unmapped_after_unlock = stack.chunks.pop();
         drop(stack);
@@ -270,6 +275,12 @@ impl Stack {
 
     fn give(&mut self, frame: u32) {
         let number = frame as usize / CHUNK_PAGES;
+        debug_assert!(!self.chunks[number].is_free(), "a page is freed once");
+        debug_assert_eq!(
+            self.open.contains(&number),
+            !self.chunks[number].free.is_empty(),
+            "exactly the chunks with a free page are open"
+        );
         if self.chunks[number].free.is_empty() {
             self.open.insert(number);
         }
