@@ -12,7 +12,7 @@
 //!
 //! Every retry has the same ID and bytes, so a server's reply cache can deduplicate it. When the retry
 //! schedule is exhausted, it runs once more if there are other servers. Violet deduplicates at the key's
-//! replicas, so this also covers failover; `docs/guarantees.md` in the repository lists the exceptions. On
+//! replicas, so this also covers failover; `docs/internals/failure-model.md` lists the exceptions. On
 //! servers that deduplicate only locally, failover can execute a request twice: a REMOVE may report "no such
 //! key", and a PUT may overwrite a later write. [`Client::without_second_server`] disables failover.
 //!

@@ -1,4 +1,4 @@
-"""Decides whether a reply is one that docs/guarantees.md allows. It does no I/O and reads no clock."""
+"""Decides whether a reply is one that docs/internals/failure-model.md allows. It does no I/O and reads no clock."""
 
 import math
 import threading

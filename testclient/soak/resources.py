@@ -19,7 +19,7 @@ SAMPLES_MIN = 100
 # With backups, a node's own log holds only cluster state, and can take the whole run to reach its first compaction.
 # It is therefore held to its final size, which includes the compaction reserve, plus two log files.
 STATE_LOG_MIB_MAX = 64 + 40 + 16
-# What docs/operations.md allows beyond memory-mib, plus the two queues for large frames in docs/reference/limits.md.
+# What docs/sizing.md allows beyond memory-mib, plus the two queues for large frames in docs/internals/limits.md.
 RSS_EXCESS_MIB_MAX = 8 + 16
 
 

@@ -8,7 +8,7 @@
 //!
 //! A coordinator cannot tell a paused replica from one behind a network partition, and a replica cannot detect a pause
 //! that froze its clock. Nor can an older release be fenced. For these exceptions see
-//! "Consistency" in docs/guarantees.md.
+//! "Consistency" in docs/internals/failure-model.md.
 //!
 //! ```text
 //!   Joining ──► Syncing(reason) ──catch-up, then digest sync──► InSync ──new layout──► HandingOff ──► Fallback

@@ -1,7 +1,8 @@
 //! The history checker: a regular register, at-most-once, a total order of mutations, and durability.
 //!
-//! Invariant: every run gets the same checks, those of docs/guarantees.md. A request escapes one only through a named
-//! [`Exemption`], and is then counted. [`crate::checks::convergence`] checks the final state of the nodes.
+//! Invariant: every run gets the same checks, those of docs/internals/failure-model.md. A request escapes one only
+//! through a named [`Exemption`], and is then counted. [`crate::checks::convergence`] checks the final state of the
+//! nodes.
 //!
 //! A run of the default mode must meet these requirements:
 //!

@@ -1,4 +1,4 @@
-//! The exceptions of docs/guarantees.md, as predicates over requests and fault windows.
+//! The exceptions of docs/internals/failure-model.md, as predicates over requests and fault windows.
 //!
 //! Invariant: an exemption depends on the settings and on the faults that happened, never on the fault profile. Packet
 //! loss of any kind, timeout settings and controller preemption exempt nothing, unless a running node is suspected.

@@ -106,7 +106,7 @@ impl KeyChecker<'_> {
         self.wipes.iter().any(|wipe| wipe.overlaps(life)).then_some(Exemption::Wipeout)
     }
 
-    /// The cases of "Conditions and counters" in docs/guarantees.md.
+    /// The cases of "Conditions and counters" in docs/internals/failure-model.md.
     fn fault_during(&self, round: &Round) -> Option<Exemption> {
         let Round { window, before, after, .. } = round;
         if self.history.is_strict {

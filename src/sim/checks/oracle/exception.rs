@@ -1,4 +1,4 @@
-//! The names of the exceptions in docs/guarantees.md, docs/backup.md and docs/upgrades.md.
+//! Names the exceptions in docs/internals/failure-model.md, docs/backup.md and docs/reference/older-releases.md.
 
 /// One documented reason why a read may differ from the last acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

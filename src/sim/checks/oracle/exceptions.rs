@@ -1,4 +1,4 @@
-//! What docs/guarantees.md allows, given the settings of a script and the times of its faults.
+//! What docs/internals/failure-model.md allows, given the settings of a script and the times of its faults.
 //!
 //! Invariant: only the injected part of the [`FaultLog`] is read.
 //!

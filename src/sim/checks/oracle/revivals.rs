@@ -1,4 +1,5 @@
-//! "Deleted keys" in docs/guarantees.md: when a value can come back after a delete or an expired item has replaced it.
+//! "Deleted keys" in docs/internals/failure-model.md: when a value can come back after a delete or an expired item has
+//! replaced it.
 //!
 //! Scripts stay below the size limits on tombstones, retained tombstones and receipts, so those excuse nothing.
 
