@@ -1,4 +1,4 @@
-"""`make soak`: runs each mode under a verifying load and repeated faults. See docs/tools/soak.md.
+"""`make soak`: runs each mode under a verifying load and repeated faults. See docs/internals/system-tests.md.
 
 All modes run at once. `--seed` fixes the faults and the clients' choices, but not the timing. A concurrent run needs
 its own `DIR` and `--port`.

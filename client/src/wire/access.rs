@@ -350,7 +350,7 @@ mod tests {
         let key = AccessKey::client(b"0123456789abcdef").unwrap();
         let datagram = sealed(&key);
         let hex: String = datagram.iter().map(|byte| format!("{byte:02x}")).collect();
-        // Computed with Python's hmac module. docs/reference/protocol.md has the same example.
+        // Computed with Python's hmac module. docs/reference/extensions.md has the same example.
         assert_eq!(
             hex,
             "f55641757468060100000001000000022a03030303030303030303030303030303\

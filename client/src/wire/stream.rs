@@ -262,7 +262,7 @@ mod tests {
         message
     }
 
-    /// Computed with Python's `cryptography`. docs/reference/protocol.md has the same example.
+    /// Computed with Python's `cryptography`. docs/reference/extensions.md has the same example.
     #[test]
     fn the_encrypted_bytes_are_those_of_the_reference() {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

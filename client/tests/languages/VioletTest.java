@@ -543,7 +543,7 @@ final class VioletTest {
     private static void seals() throws Exception {
         byte[] key = bytes("0123456789abcdef");
         byte[] cookie = unhex("03*16");
-        // The example in docs/reference/protocol.md.
+        // The example in docs/reference/extensions.md.
         equal(Arrays.toString(Violet.Wire.seal(Violet.Wire.mac(key), 1, 2, cookie, bytes("request"))), Arrays.toString(
             unhex("f5564175746806 01 00000001 00000002 2a 03*16 ce7c7dd61cd960ad53de4239f0564076 72657175657374")));
         // The status, whether the client has a key, and the message.

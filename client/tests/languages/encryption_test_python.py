@@ -67,7 +67,7 @@ class Case(unittest.TestCase):
 
 
 class Vectors(Case):
-    """The examples of docs/reference/protocol.md."""
+    """The examples of docs/reference/extensions.md."""
 
     def setUp(self):
         self.secret = violet._Secret(KEY)

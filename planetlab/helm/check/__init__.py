@@ -1,4 +1,4 @@
 """`make k8s-check`: tests the Helm chart against a real control plane, with pods run as local processes.
 
-See "What k8s-check covers" in docs/kubernetes.md.
+See "What k8s-check covers" in docs/internals/system-tests.md.
 """

@@ -59,7 +59,7 @@ def defaults(context: Context) -> None:
 
 
 def rollout(context: Context) -> None:
-    """Follows "Encryption between pods" in docs/kubernetes.md under load, from the previous release's chart."""
+    """Follows "Encryption between pods" in docs/reference/older-releases.md under load, from the previous chart."""
     release, expect = Release(context, "rollout"), context.report.expect
     release.helm("install", "violet", str(previous_chart()), f"--set=image.tag={PREVIOUS_TAG}")
     release.wait_settled(NODES)
