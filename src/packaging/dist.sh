@@ -134,6 +134,9 @@ tree() {
   sed -i '/^$/,$d' "$1/lib/sysctl.d/10-violet.conf"
   install -D -m 644 -t "$1/share/violet" "$here"/../../client/python/violet*.py "$here/../../client/java/Violet.java"
   cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
+  # The packages have no sources, so a link that leaves the manual becomes its text.
+  sed -i -E 's|\[([^][]*)\]\(\.\./[^)]*\)|\1|g' "$1"/share/doc/violet/*.md
+  sed -i -E 's|\[([^][]*)\]\(\.\./\.\./[^)]*\)|\1|g' "$1"/share/doc/violet/*/*.md
 }
 
 archive() {
