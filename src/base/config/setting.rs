@@ -32,6 +32,10 @@ impl Setting {
     /// What is allowed, as text.
     #[must_use]
     pub fn allowed(&self) -> String {
+        // The seeds have the type of a path, which is read as a list if it looks like one.
+        if self.name == "servers" {
+            return "a path, a list of HOST:PORT, or empty".into();
+        }
         (self.allowed)()
     }
 
