@@ -11,8 +11,8 @@ pub fn check(block: &Block) -> Result<(), String> {
     if !syntax.status.success() {
         return Err(String::from_utf8_lossy(&syntax.stderr).into_owned());
     }
-    if block.code.lines().any(|line| line.starts_with("until ") && !line.contains("|| ! kill -0 $!")) {
-        return Err("a wait for a node must end if the node fails to start; add '|| ! kill -0 $!'".into());
+    if block.code.lines().any(|line| line.starts_with("until ")) {
+        return Err("a loop never ends if the node fails to start; use 'violet-client health --wait'".into());
     }
     let code = block.code.replace("\\\n", " ").replace(" -- ", ";");
     let lines = code.lines().filter_map(|line| line.split(" #").next());

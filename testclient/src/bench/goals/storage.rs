@@ -1,6 +1,6 @@
 //! The rows that depend on the disk, and the node with a data directory that each of them starts.
 //!
-//! See "Storage goals" in `docs/benchmark-method.md`.
+//! See "Storage goals" in `docs/reference/benchmark-rows.md`.
 
 mod amplification;
 mod cgroup;
