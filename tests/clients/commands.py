@@ -1,6 +1,7 @@
 """Random memcached commands for the differential test.
 
-They avoid what "Differences from memcached" in docs/memcached.md lists, with a comment in each such place.
+They avoid what "Differences from memcached" in docs/reference/memcached-commands.md lists, with a comment in
+each such place.
 """
 
 import base64
