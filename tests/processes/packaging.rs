@@ -265,7 +265,8 @@ fn packages_have_the_programs_version_and_the_same_bytes_each_time() {
     let advice = unpacked(&[env!("CARGO_BIN_EXE_violet"), "print", "sysctl"]);
     assert!(advice.contains("\nnet.ipv4.tcp_slow_start_after_idle = 0"), "{advice}");
     unpacked(&["tar", "-xzf", &archive, "--strip-components=3", "--wildcards", "*/share/doc"]);
-    let outside = r"grep -F '](../' violet/*.md; grep -F '](../../' violet/*/*.md; grep -c '](' violet/README.md";
+    let outside =
+        r"grep -F '](../' violet/*.md; grep -F '](../../' violet/*/*.md; grep -c '](' violet/README.md";
     let links = unpacked(&["sh", "-c", outside]);
     assert!(links.trim().parse::<u32>().is_ok(), "links leave the packaged manual: {links}");
     let notices = unpacked(&["tar", "-xzOf", &archive, "--wildcards", "*/NOTICES"]);
