@@ -331,7 +331,10 @@ fn java_needs_java() {
     for flavour in ["blocking", "async"] {
         for flags in [&[][..], &[ENCRYPTED]] {
             check(&format!("java-{flavour}"), flags, |setup| {
-                Program::adapter(Command::new("java").arg("-cp").arg(&classes).arg("Adapter"), flavour, setup)
+                // The optimising compiler and a parallel collector would take most of the test's CPU time.
+                let mut java = Command::new("java");
+                java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+                Program::adapter(java.arg("-cp").arg(&classes).arg("Adapter"), flavour, setup)
             });
         }
     }
