@@ -576,20 +576,22 @@ impl History {
     }
 }
 
-/// Whether a node is no replica of a key and has no hint for it, while all replicas have just restarted without data. They
-/// do not ask it, and get its copy only by anti-entropy.
+/// Whether a node is no replica of a key and has no hint for it, while all replicas are down or have just restarted without data.
+/// Nobody asks it, and its copy reaches the replicas only by anti-entropy.
 fn is_stray_copy(hosts: &[Host], node: usize, key: &Key, now: Instant) -> bool {
     let Some(process) = &hosts[node].process else { return false };
     let (view, replica) = (process.node.view(), process.node.replica());
     let partition = view.partition_of(key.as_bytes());
-    let has_restarted = |index: &u16| {
-        let host = Host::at(hosts, view.member(*index).address).map(|host| &hosts[host]);
-        host.is_some_and(|host| 1 < host.boots && now < host.started_at + HANDED_OFF_WITHIN)
+    let replicas = || {
+        let addresses = view.replicas_of(partition).iter().map(|index| view.member(*index).address);
+        addresses.map(|address| Host::at(hosts, address).map(|host| &hosts[host]))
     };
-    !replica.journal.keeps_data()
-        && !view.is_replica_of(partition, view.me())
-        && view.replicas_of(partition).iter().all(has_restarted)
+    let is_down = |host: &Host| host.state == State::Down;
+    let has_restarted = |host: &Host| 1 < host.boots && now < host.started_at + HANDED_OFF_WITHIN;
+    !view.is_replica_of(partition, view.me())
         && !replica.hints.has_key(key)
+        && (replicas().all(|host| host.is_some_and(is_down))
+            || (!replica.journal.keeps_data() && replicas().all(|host| host.is_some_and(has_restarted))))
 }
 
 /// The newest version of a key that any process holds, running or paused.

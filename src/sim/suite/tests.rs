@@ -250,6 +250,10 @@ fn seeds_that_reach_documented_exceptions_pass() {
         96_000_423,
         // A snapshot follows a REMOVE whose retry has executed again on the other side of a network partition.
         96_001_641,
+        // All replicas lose power, and a former fallback replica has a later value than the node that answers.
+        83_100_021,
+        // A cache node misses a write while it is down, starts behind a network partition, and refreshes the earlier value.
+        83_100_071,
     ];
     for seed in seeds {
         let (draw, geometry, trouble) = (Draw::All, Geometry::STANDARD, Duration::from_secs(10));

@@ -26,8 +26,8 @@ pub enum Exemption {
     /// Every node with the write has lost its disk, or has stopped before it had to fsync the write. Reads may miss it.
     CopiesLost,
     /// Every node with the write or its completion record is paused, has withdrawn, has a CPU-starved worker, is
-    /// unreachable or has been back for under 500 ms. So is a fallback replica without a hint, for 3 s after all
-    /// replicas restarted empty. GETs must wait for a stopped node with a data directory, unless only some of the nodes
+    /// unreachable or has been back for under 500 ms. So is a fallback replica without a hint, while all replicas
+    /// are down and for 3 s after they restarted empty. GETs must wait for a stopped node with a data directory, unless only some of the nodes
     /// stopped together.
     ///
     /// Reads may miss the write, a retry may execute again, and a REMOVE's status may be wrong. The status can also be

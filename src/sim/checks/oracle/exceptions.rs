@@ -97,7 +97,7 @@ impl Exceptions<'_> {
     }
 
     /// Whether `later` must win. Nodes that are out of contact order writes by their own clocks, and a read in a cache can
-    /// refresh the older value.
+    /// refresh the older value on a side that lacks `later`, because a fault kept that from one of its nodes.
     pub(super) fn is_ordered(&self, earlier: &Write, later: &Write) -> bool {
         let both = Window { since: earlier.window.since, ..later.window };
         matches!(earlier.reply, Reply::Done | Reply::Missing)
@@ -108,7 +108,9 @@ impl Exceptions<'_> {
                     && !Self { allowed: Exception::ALL, ..*self }.is_regular(both)
             })
             && !self.applies(Exception::CacheRefresh, || {
-                self.is_full_cache() && earlier.was_read_apart && self.is_partitioned(later.window)
+                self.is_full_cache()
+                    && earlier.was_read_apart
+                    && self.is_disturbed(later.window.extended(IN_FLIGHT_MAX))
             })
     }
 

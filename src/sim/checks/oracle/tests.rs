@@ -166,3 +166,15 @@ fn a_value_counts_as_stored_when_a_read_in_a_cache_refreshes_it() {
         assert_eq!(verdict_on(&Config { when_full, ..config(32) }, &faults, &writes, (100, Some(0))), claim);
     }
 }
+
+#[test]
+fn a_read_apart_refreshes_only_a_value_whose_successor_a_node_may_have_missed() {
+    let cache = Config { when_full: WhenFull::Evict, ..config(32) };
+    for (second, was_read_apart, claim) in
+        [(30, true, "cache-refresh"), (30, false, NO_LOSS), (10, true, NO_LOSS)]
+    {
+        let mut writes = acknowledged(&[(5, Set), (second, Set)]);
+        writes[0].was_read_apart = was_read_apart;
+        assert_eq!(verdict_on(&cache, &crashes(1), &writes, (100, Some(0))), claim);
+    }
+}
