@@ -111,6 +111,8 @@ pub struct Log {
     urgent: AtomicU64,
     /// The disk has no room for a longer log.
     is_full: AtomicBool,
+    /// See [`Log::lacks_slots`].
+    lacks_slots: AtomicBool,
     /// See [`Log::is_exhausted`].
     is_exhausted: AtomicBool,
     /// A [`Pressure`].
@@ -194,6 +196,7 @@ impl Log {
             durable: AtomicU64::new(0),
             urgent: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
+            lacks_slots: AtomicBool::new(false),
             is_exhausted: AtomicBool::new(false),
             pressure: AtomicU8::new(Pressure::None as u8),
             space: None,
@@ -446,11 +449,17 @@ impl Log {
         }
     }
 
-    /// Whether the disk has no room for a longer log. New keys are then refused, as when memory is full.
+    /// Whether the disk has no room for more live data. New keys are then refused, as when memory is full.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk has refused a slot that the log wants as a spare. Compaction then frees one, unless the log [is full](Self::is_full).
+    #[must_use]
+    pub fn lacks_slots(&self) -> bool {
+        self.lacks_slots.load(Ordering::Relaxed)
     }
 
     /// Whether the disk is so full that even overwrites with longer values are refused.
@@ -513,7 +522,8 @@ impl Log {
         self.durable.store(end, Ordering::Release);
     }
 
-    fn note_full(&self, is_full: bool, pressure: Pressure) {
+    fn note_space(&self, is_full: bool, lacks_slots: bool, pressure: Pressure) {
+        self.lacks_slots.store(lacks_slots, Ordering::Relaxed);
         self.is_full.store(is_full, Ordering::Relaxed);
         self.pressure.store(pressure as u8, Ordering::Relaxed);
     }

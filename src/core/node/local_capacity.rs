@@ -122,9 +122,10 @@ impl LocalCapacity {
         let disk_bytes = Some(self.disk_bytes.load(Ordering::Relaxed)).filter(|bytes| 0 < *bytes)?;
         let (log, live_bytes) = (self.replica.journal.local_log()?, self.replica.usage().live_bytes as u64);
         if log.is_full() {
-            // Under a quota the filesystem reports space that the node cannot get.
             return Some(live_bytes);
         }
+        // Under a quota the filesystem reports space that the node cannot get.
+        let disk_bytes = if log.lacks_slots() { log.held_bytes() } else { disk_bytes };
         if 0 < self.backup_copies {
             // A member backs up about as much as it masters, and the old copies of moved records stay for a while.
             let free_bytes = disk_bytes.saturating_sub(log.state().held_bytes);
@@ -148,7 +149,7 @@ impl LocalCapacity {
         match self.replica.journal.log().zip(filesystem) {
             Some((log, Filesystem { device, free_bytes })) => {
                 // Under a quota the filesystem reports space that the node cannot get.
-                let free_bytes = if log.is_full() { 0 } else { free_bytes };
+                let free_bytes = if log.lacks_slots() { 0 } else { free_bytes };
                 Room {
                     capacity,
                     disk: Space { needed_bytes: self.log_growth(log, demand), free_bytes },

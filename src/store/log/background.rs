@@ -63,7 +63,7 @@ impl Log {
     }
 
     pub(super) fn is_short_of_space(&self) -> bool {
-        self.is_full() || self.pressure.load(Relaxed) != Pressure::None as u8
+        self.lacks_slots() || self.pressure.load(Relaxed) != Pressure::None as u8
     }
 }
 

@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn sync_mode_values_on_disk_and_a_full_disk_borrow_nothing() {
         let full = log();
-        full.note_full(true, Pressure::None);
+        full.note_space(true, true, Pressure::None);
         for log in [log().in_sync_mode(true), log().with_values_on_disk(Some(0)), full] {
             Loan::default().review(at(0), &log, 8 * MIB);
             assert!(fill(&log, Log::is_saturated) <= 2);

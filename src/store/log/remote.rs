@@ -54,7 +54,7 @@ impl Log {
 
     /// Records whether writes must wait until cleaning has freed space on the backups.
     pub fn note_throttled(&self, is_throttled: bool) {
-        self.note_full(false, if is_throttled { Pressure::ClientWrites } else { Pressure::None });
+        self.note_space(false, false, if is_throttled { Pressure::ClientWrites } else { Pressure::None });
     }
 
     /// Records whether the backups have no space at all, which makes the log [read-only](Log::is_read_only).

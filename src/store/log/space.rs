@@ -53,6 +53,11 @@ impl Space {
         self.slots_max
     }
 
+    /// The limits for a directory that cannot have more than these slots.
+    pub(super) fn limited_to(self, slots: usize) -> Self {
+        Self { slots_max: Some(slots), ..self }
+    }
+
     /// The bytes of live entries at which new keys are refused; with `may_use_reserve`, also larger values.
     #[must_use]
     pub fn capacity_bytes(&self, may_use_reserve: bool) -> usize {
@@ -69,7 +74,7 @@ impl Space {
     /// The smallest `disk-mib` that [admits](Self::admits_stored) this many bytes with the same buffer.
     #[must_use]
     pub fn mib_for(&self, live_bytes: usize) -> u64 {
-        let admits = |slots: &usize| Self { slots_max: Some(*slots), ..*self }.admits_stored(live_bytes);
+        let admits = |slots: &usize| self.limited_to(*slots).admits_stored(live_bytes);
         let slots = (live_bytes / self.segment_bytes..).find(admits).expect("the reserve grows slower");
         ((slots * self.segment_bytes) as u64).div_ceil(1 << 20)
     }

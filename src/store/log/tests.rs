@@ -357,6 +357,25 @@ fn a_full_disk_takes_what_replaces_something() {
     node.restart(&mut disk, now);
 }
 
+#[test]
+fn garbage_never_makes_a_disk_full() {
+    let (mut disk, mut now) = (Disk::small().with_slots(16), Instant::ZERO);
+    let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
+    let held_bytes = 16 * disk.geometry().segment_bytes() as u64;
+    let keys = (Writer::capacity_bytes(disk.geometry(), held_bytes) * 9 / 10 / 50_048) as u32;
+    let mut has_lacked_slots = false;
+    for round in 0..10 * keys {
+        now = now + Duration::from_millis(20);
+        assert!(!node.log.is_behind(), "round {round}");
+        node.record(round % keys, Some(50_000));
+        while node.work(now, &mut disk, false) {
+            assert!(!node.log.is_full(), "round {round}");
+            has_lacked_slots |= node.log.lacks_slots();
+        }
+    }
+    assert!(has_lacked_slots);
+}
+
 /// Fills a disk, restarts, grows as far as longer values may, and overwrites one key many times. Returns whether writes never had to stop.
 fn keeps_writing_when_full(slots: u32) -> bool {
     let (mut disk, now) = (Disk::small().with_slots(slots), Instant::ZERO);

@@ -399,14 +399,14 @@ impl Writer {
             self.refused_at = None;
         }
         self.update_blocked(log, outcome, then);
-        let is_full = self.refused_at.is_some() || self.retry.is_blocked;
+        let lacks_slots = self.refused_at.is_some() || self.retry.is_blocked;
         self.review_passes();
         let pressure = match &self.space {
             Some(space) if !self.retry.is_blocked => self.pressure(space),
-            _ if is_full && self.free.len() <= self.oldest_segments() => self.pressure_without_spares(),
+            _ if lacks_slots && self.free.len() <= self.oldest_segments() => self.pressure_without_spares(),
             _ => Pressure::None,
         };
-        log.note_full(is_full, pressure);
+        log.note_space(self.is_full(), lacks_slots, pressure);
         log.is_exhausted.store(self.is_exhausted(), Relaxed);
     }
 

@@ -1,5 +1,7 @@
 //! How the writer keeps deletes flowing on a full filesystem.
 //!
+//! The live data decides which writes are refused, and the free slots decide which wait. Garbage thus never causes a refusal.
+//!
 //! Compaction must copy an epoch before it can free it. Writes therefore wait only for a compaction that is due, and the
 //! live data may not grow into the room for that copy.
 //!
@@ -40,6 +42,19 @@ impl Writer {
         // A new log creates its spare slots only once half a segment is written, so that much always fits.
         (usable / (parts + (SPARE_SHARE + EPOCH_SHARE) as u64) * parts)
             .max(geometry.segment_bytes() as u64 / 2)
+    }
+
+    /// Whether new keys must be refused: the log is blocked, or cannot grow while the live entries fill its slots.
+    pub(super) fn is_full(&self) -> bool {
+        let capacity_bytes = || match self.space {
+            Some(space) => space.limited_to(self.made as usize).capacity_bytes(true) as u64,
+            // A log of one slot can never be compacted.
+            None if self.made <= 1 => 0,
+            None => Self::capacity_bytes(self.geometry, self.held_bytes()),
+        };
+        self.retry.is_blocked
+            || self.is_exhausted()
+            || (self.refused_at.is_some() && capacity_bytes() <= self.live_entry_bytes as u64)
     }
 
     /// The free slots that compaction needs to copy an epoch: the oldest one, or one of the target size if that is

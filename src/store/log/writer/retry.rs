@@ -64,7 +64,7 @@ impl Writer {
         }
         (self.retry.is_blocked, self.retry.failed_at) = (true, Some(now));
         log.note_read_only(&log.is_blocked, true);
-        log.note_full(true, Pressure::AllWrites);
+        log.note_space(true, true, Pressure::AllWrites);
     }
 
     /// Whether the log has a segment. A new one has none until the writer is ready.
