@@ -19,8 +19,9 @@ pub const GOODPUT_RETURNS: &str = "goodput is back within a second";
 /// A claim of the sweep.
 pub const NO_BYSTANDER: &str = "no member outside the fault is ejected";
 
-/// The longest packet loss that is compared with total loss.
-const BRIEF: Duration = Duration::from_secs(1);
+/// The longest packet loss that is compared with total loss: with chains, and in the default mode.
+const BRIEF_WITH_CHAINS: Duration = Duration::from_secs(1);
+const BRIEF: Duration = Duration::from_secs(3);
 /// Partial loss may fail this many more requests than total loss, which is 1% of a second's load.
 const FAILURES_TOLERATED: usize = trial::REQUESTS_PER_SECOND as usize / 100;
 /// The time that goodput gets to return, after the fault and any sync or recovery.
@@ -56,7 +57,8 @@ impl Sweep {
     /// Runs a case, and the one with total loss that it is compared with.
     pub fn check(&mut self, case: Case) -> Row {
         let outcome = self.outcome(case);
-        let total_loss = case.with_total_loss().filter(|_| case.length <= BRIEF).map(|it| self.outcome(it));
+        let brief = if case.is_default_mode() { BRIEF } else { BRIEF_WITH_CHAINS };
+        let total_loss = case.with_total_loss().filter(|_| case.length <= brief).map(|it| self.outcome(it));
         let claims = [
             (PARTIAL_LOSS, total_loss.is_none_or(|it| outcome.failed <= it.failed + FAILURES_TOLERATED)),
             (

@@ -9,6 +9,7 @@ fn check_sample(mode: &str) {
         "loss=50% in 600ms",
         "loss=30% all 1000ms",
         "loss=50% out 3000ms",
+        "loss=50% all 3000ms",
         "delay=100ms one 3000ms",
         "fsync=100ms all 3000ms",
         "pause 600ms",

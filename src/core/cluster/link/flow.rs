@@ -342,13 +342,6 @@ impl Flow {
         self.is_loaded() || self.rtt.has_standing_queue()
     }
 
-    /// Whether packet loss has limited the link so briefly that it may be a passing fault.
-    #[must_use]
-    pub fn is_newly_policed(&self, now: Instant) -> bool {
-        self.window.is_policed()
-            && self.state.lock().saturated_for(now).is_some_and(|time| time < SATURATED_FOR)
-    }
-
     /// Whether this node's own traffic may be why replies are late.
     #[must_use]
     pub fn explains_lateness(&self, now: Instant) -> bool {

@@ -47,6 +47,10 @@ pub struct Case {
 }
 
 impl Case {
+    pub(super) fn is_default_mode(&self) -> bool {
+        self.mode == MODES[0]
+    }
+
     /// The cases whose names have all these words. `loss` also matches `loss=50%`.
     #[must_use]
     pub fn matching(words: &str) -> Vec<Self> {

@@ -138,7 +138,8 @@ impl Coordinator {
     }
 
     /// Sheds a mutation that has no completion record here. It gets no reply if another copy may be on its way to execution,
-    /// or if the cause may be brief packet loss. Its client then retries, as it does through an outage.
+    /// or if it came alone over UDP and a link is full, which may be brief packet loss. Its client then retries, as it does
+    /// through an outage.
     pub(super) fn shed_unrecorded(
         &self,
         turn: &mut Turn<'_>,
@@ -160,7 +161,6 @@ impl Coordinator {
             || shared.replica.witnesses.of_request(|known| known == request).is_some();
         let may_pass = reason == Metric::ShedPeerFull
             && !client.reply_to.is_internal()
-            && turn.view.members().iter().any(|it| it.peer.flow.is_newly_policed(turn.now))
             && !inject!(shared.replica, brief_loss_refuses_writes);
         if may_pass || may_execute {
             turn.outbox.count(reason);
