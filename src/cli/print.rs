@@ -2,6 +2,7 @@
 //!
 //! Invariant: no control character except newline and tab is printed, so text from a file cannot drive the terminal.
 
+use violet::server::logging::stderr;
 use violet_cli_support::text;
 
 macro_rules! print {
@@ -13,9 +14,18 @@ macro_rules! println {
 }
 
 macro_rules! eprintln {
-    ($($arguments:tt)*) => { violet_cli_support::eprintln!("{}", $crate::cli::print::escaped(&format!($($arguments)*))) };
+    ($($arguments:tt)*) => { $crate::cli::print::to_stderr(&format!($($arguments)*)) };
 }
 
 pub fn escaped(output: &str) -> String {
     output.split('\t').map(text::lines_shown).collect::<Vec<_>>().join("\t")
+}
+
+/// Prints a line on stderr. A node queues it, because the thread that prints also handles signals.
+pub fn to_stderr(line: &str) {
+    if stderr::is_queued() {
+        stderr::write(escaped(line) + "\n");
+    } else {
+        violet_cli_support::eprintln!("{}", escaped(line));
+    }
 }

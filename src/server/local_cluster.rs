@@ -37,6 +37,11 @@ use std::time::{Duration, Instant};
 use violet_client::members::key;
 use violet_client::{Client, Format};
 
+/// Prints a line on stderr through the queue, because this thread also watches for signals.
+macro_rules! notice {
+    ($($arguments:tt)*) => { crate::logging::stderr::write(format!($($arguments)*) + "\n") };
+}
+
 /// Most nodes of a local cluster.
 pub const NODES_MAX: usize = 256;
 /// The startup timeout for a cluster of this size.
@@ -93,7 +98,7 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     let plan = &Plan { settings: settings::for_nodes(plan, &config, host), ..plan.clone() };
     check_ports(&addresses)?;
     let ports = addresses[0].port()..=addresses[plan.nodes - 1].port();
-    violet_cli_support::ports::notice(&ports).iter().for_each(|notice| eprintln!("violet: {notice}"));
+    violet_cli_support::ports::notice(&ports).iter().for_each(|notice| notice!("violet: {notice}"));
     let files = Files::write(plan, &addresses)?;
     // From here on, whatever happens, dropping the cluster stops what was started.
     let stop_time_max = if plan.keeps_data { DATA_STOP_TIME_MAX } else { STOP_TIME_MAX };
@@ -115,7 +120,7 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
         Joined::All => {}
         Joined::Interrupted => return Ok(INTERRUPTED_STATUS),
     }
-    config.durability_warning().iter().for_each(|warning| eprintln!("violet: {warning}"));
+    config.durability_warning().iter().for_each(|warning| notice!("violet: {warning}"));
     let servers = files.servers.display();
     let (first, last, note) = (addresses[0], addresses[plan.nodes - 1], settings::note(&plan.settings));
     println!("violet: {} nodes are ready on {first} to {last}{note}", plan.nodes);
@@ -377,11 +382,7 @@ impl NodeProcess {
 
     /// Shows the end of its log.
     fn show_log(&self) {
-        eprintln!(
-            "violet: last lines of {}:\n{}",
-            self.log.display(),
-            last_lines(&self.log, LOG_LINES_SHOWN)
-        );
+        notice!("violet: last lines of {}:\n{}", self.log.display(), last_lines(&self.log, LOG_LINES_SHOWN));
     }
 }
 
@@ -483,7 +484,7 @@ impl Cluster {
         let is_deserted = |nodes: &[NodeProcess]| nodes.iter().all(|node| node.ended.is_some());
         match self.watch(interrupted, |nodes| is_deserted(nodes).then_some(NO_NODE_STATUS)) {
             Some(status) => {
-                eprintln!("violet: all nodes have exited; stopping");
+                notice!("violet: all nodes have exited; stopping");
                 status
             }
             None => 0,
@@ -500,10 +501,10 @@ impl Cluster {
             for node in &mut self.nodes {
                 match node.check() {
                     Some(status) if status.success() => {
-                        eprintln!("violet: node {} ({}) was shut down", node.index, node.address);
+                        notice!("violet: node {} ({}) was shut down", node.index, node.address);
                     }
                     Some(status) => {
-                        eprintln!("violet: {}", node.died(status));
+                        notice!("violet: {}", node.died(status));
                         node.show_log();
                     }
                     None => {}

@@ -2,9 +2,12 @@
 
 mod settings;
 
-use crate::fixture::{Process, free_address, refusal_of, serve, violet};
+use crate::fixture::{Process, free_address, refusal_of, serve, violet, wait_until};
 use rustix::process::Signal;
+use std::io::Write;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -249,6 +252,23 @@ fn a_node_that_dies_at_once_is_shown_with_its_log() {
     );
     let list = std::fs::read_to_string(directory.path().join("servers.txt")).expect("the list");
     assert_eq!(list, free.to_string());
+}
+
+#[test]
+fn a_node_whose_output_is_stalled_from_the_start_still_handles_signals() {
+    let (_reader, mut writer) = UnixStream::pair().unwrap();
+    writer.set_nonblocking(true).unwrap();
+    while writer.write(&[0; 1]).is_ok() {}
+    writer.set_nonblocking(false).unwrap();
+    let (address, output) = (free_address(), || OwnedFd::from(writer.try_clone().unwrap()));
+    let mut node =
+        Process::spawn(serve(address).env("JOURNAL_STREAM", "0:0").stdout(output()).stderr(output()));
+    let mut client = violet_client::Client::new(vec![address]).unwrap();
+    wait_until("an answer", || client.alive(address).is_ok());
+    // A node that is still waiting for its seeds would stop before it prints the ready line.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    node.signal(Signal::HUP);
+    node.stop();
 }
 
 #[test]

@@ -5,7 +5,6 @@
 use super::stderr;
 use crate::config::LogFormat;
 use crate::events::{Event, Level};
-use std::io::Write as _;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::SystemTime;
@@ -77,7 +76,6 @@ fn line(event: &Event, style: Style, now: SystemTime) -> String {
 /// Whether systemd connected stderr to the journal.
 fn is_journal() -> bool {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
-    let _ = std::io::stderr().flush();
     rustix::fs::fstat(std::io::stderr().as_fd())
         .is_ok_and(|status| named == format!("{}:{}", status.st_dev, status.st_ino))
 }

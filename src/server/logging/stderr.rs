@@ -33,6 +33,12 @@ pub fn write(lines: String) {
     };
 }
 
+/// Whether this process has begun to use the queue. A direct write would then block behind a stalled queued one.
+#[must_use]
+pub fn is_queued() -> bool {
+    QUEUE.get().is_some()
+}
+
 /// Routes panic messages through the queue. A worker continues after a panic and any other thread exits the process;
 /// neither may block on stderr.
 pub fn install_panic_hook() {
@@ -49,7 +55,7 @@ pub fn install_panic_hook() {
 }
 
 /// Waits briefly for the queue to drain.
-pub(crate) fn finish() {
+pub fn finish() {
     let begun = Instant::now();
     while DONE.load(Ordering::Relaxed) < QUEUED.load(Ordering::Relaxed) && begun.elapsed() < FLUSH_TIMEOUT {
         std::thread::sleep(Duration::from_millis(1));
