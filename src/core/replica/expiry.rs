@@ -19,6 +19,8 @@ use violet_client::Key;
 const PAGES_MAX: usize = 2_048;
 /// A background step ends once it has found this many expired items.
 const DELETED_MAX: usize = 16_384;
+/// Replaces [`DELETED_MAX`] in the default mode while clients are active. All replicas take the step at once, so no other can answer.
+const DELETED_MAX_BESIDE_CLIENTS: usize = 4_096;
 /// A write that does not fit deletes about this many expired items, so that the next few writes find memory.
 const DELETED_AT_ONCE: usize = 32;
 
@@ -53,6 +55,8 @@ pub struct Expiry {
     pub(super) hides: bool,
     /// The last background step found more expired items than it could delete.
     has_backlog: AtomicBool,
+    /// Clients have sent requests since the step before the last.
+    has_clients: AtomicBool,
     /// The items deleted since the count was last taken.
     buried: AtomicU64,
     /// The [`PageId`] at which the next background step starts.
@@ -105,6 +109,11 @@ impl Expiry {
         (1..=self.certain_ms.load(Relaxed)).contains(&expires_at)
     }
 
+    /// Records whether clients are active, so that the next background step stays short.
+    pub fn note_clients(&self, has_clients: bool) {
+        self.has_clients.store(has_clients, Relaxed);
+    }
+
     /// Whether expired items are waiting for the next background step.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
@@ -136,9 +145,11 @@ impl Replica {
     ) {
         let expiry = &self.expiry;
         let (start, now_ms) = (PageId(expiry.next_page.load(Relaxed)), expiry.certain_ms.load(Relaxed));
-        let work = self.scan_expired(start, now_ms, DELETED_MAX, &deletion, &mut delete);
+        let is_short = expiry.hides && expiry.has_clients.load(Relaxed);
+        let deleted_max = if is_short { DELETED_MAX_BESIDE_CLIENTS } else { DELETED_MAX };
+        let work = self.scan_expired(start, now_ms, deleted_max, &deletion, &mut delete);
         expiry.next_page.store(work.next.0, Relaxed);
-        let is_unfinished = work.has_reached(DELETED_MAX) || work.deleted < work.found;
+        let is_unfinished = work.has_reached(deleted_max) || work.deleted < work.found;
         expiry.has_backlog.store(0 < work.found && is_unfinished, Relaxed);
     }
 
@@ -237,6 +248,16 @@ mod tests {
         let steps = [(); 4].map(|()| (replica.bury_expired(), replica.expiry.has_backlog()));
         assert!((items / 3..items / 2).contains(&steps[0].0) && steps[0].1 && !steps[3].1, "{steps:?}");
         assert_eq!((steps.iter().map(|step| step.0).sum::<u64>(), replica.usage().keys), (items, 0));
+    }
+
+    #[test]
+    fn a_step_is_shorter_beside_clients() {
+        let replica = replica_of_items(DELETED_MAX);
+        replica.expiry.set_now(ExpiryTime::Median(1));
+        replica.expiry.note_clients(true);
+        let buried = replica.bury_expired() as usize;
+        assert!((DELETED_MAX_BESIDE_CLIENTS..DELETED_MAX / 2).contains(&buried), "{buried}");
+        assert!(replica.expiry.has_backlog());
     }
 
     #[test]
