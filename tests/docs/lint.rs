@@ -83,7 +83,10 @@ fn check_flags(program: &str, arguments: &[&str], mode: Mode) -> Result<(), Stri
 }
 
 fn has_subcommand(help: &str, name: &str) -> bool {
-    let listing = help.lines().skip_while(|line| *line != "Commands:").take_while(|line| !line.is_empty());
+    let sections = help
+        .split("\n\n")
+        .filter(|section| section.lines().next().is_some_and(|it| it.ends_with("ommands:")));
+    let listing = sections.flat_map(str::lines);
     listing.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).any(|listed| listed == name)
 }
 

@@ -1,13 +1,14 @@
 //! The command line: what can be said, and the help that explains it.
 
+mod groups;
 mod items;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::error::{ContextKind, ContextValue};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 
 use super::dump::{DumpArguments, KeyFile, LoadArguments, RestoreArguments, SnapshotArguments};
 use super::health::HealthArguments;
@@ -423,6 +424,13 @@ impl Arguments {
     /// Parses the command line. For a command of Redis or memcached, the error suggests the equivalent here.
     pub fn read() -> Result<Self, clap::Error> {
         Self::try_parse().map_err(|mut error| {
+            // Grouping renders help, so other command lines skip it.
+            if matches!(
+                error.kind(),
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+            ) {
+                return groups::with_groups(Self::command()).try_get_matches().err().unwrap_or(error);
+            }
             let typed = error.get(ContextKind::InvalidSubcommand).map(|name| name.to_string().to_lowercase());
             let meant = match typed.as_deref() {
                 Some("set" | "setex") => "set",
