@@ -5,6 +5,7 @@ import math
 import queue
 import struct
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -88,23 +89,55 @@ class Sharing(Case):
 
 
 class Crowds(Case):
-    def test_calls_beyond_the_limit_wait_for_their_turn_at_most_until_their_deadline(self) -> None:
+    def test_a_call_behind_a_waiting_one_waits_at_most_until_its_deadline(self) -> None:
         node, admission = StreamNode(self), violet._Admission()
         client, hasty = self.client(node), self.client(node, deadline=0.01)
-        admission.threads.update(range(1, violet._UNPACED_CALLS_MAX))
         with mock.patch.object(violet, "_ADMISSION", admission), ThreadPoolExecutor(1) as pool:
-            with admission.lock:
-                self.assertEqual(pool.submit(client.set, "k", "v").result(20), 7)
-                admission.threads.add(0)
-                node.udp.received.clear()
-                self.assertRaises(violet.TimedOut, pool.submit(hasty.set, "k", "v").result, 20)
-                [error] = pool.submit(hasty.batch, [violet.Op.set("k", "v")]).result(20)
-                self.assertEqual([type(error), node.udp.received], [violet.TimedOut, []])
-                # As from a signal handler.
-                self.assertEqual(client.set("k", "v"), 7)
-            # The other calls need not end first.
+            admission.last_turn.acquire()
+            # As from a signal handler.
+            self.assertEqual(client.set("k", "v"), 7)
+            node.udp.received.clear()
+            self.assertRaises(violet.TimedOut, pool.submit(hasty.set, "k", "v").result, 20)
+            admission.last_turn.acquire()
+            [error] = pool.submit(hasty.batch, [violet.Op.set("k", "v")]).result(20)
+            self.assertEqual([type(error), node.udp.received], [violet.TimedOut, []])
+            # The running calls need not end first.
+            admission.threads.update(range(violet._UNPACED_CALLS_MAX))
             self.assertEqual(pool.submit(client.set, "k", "v").result(20), 7)
         self.assertEqual(len(admission.threads), violet._UNPACED_CALLS_MAX)
+
+    def test_a_call_beyond_the_limit_makes_later_ones_wait(self) -> None:
+        admission, seen = violet._Admission(), []
+        client = self.client(StreamNode(self))
+        admission.threads.update(range(violet._UNPACED_CALLS_MAX))
+        with (
+            mock.patch.object(violet, "_ADMISSION", admission),
+            mock.patch("time.sleep", lambda _: seen.append(admission.last_turn.locked())),
+            ThreadPoolExecutor(1) as pool,
+        ):
+            self.assertEqual(pool.submit(client.set, "k", "v").result(20), 7)
+        self.assertEqual([seen, admission.last_turn.locked()], [[True], False])
+
+    def test_a_shared_slot_goes_to_the_oldest_waiting_call_of_any_lane(self) -> None:
+        def wait(call: str, lane: int, meanwhile: Callable[[], None]) -> None:
+            def time_left() -> float:
+                while steps:
+                    steps.pop()()
+                return 0.0
+
+            steps = [meanwhile]
+            slots.wait(call, lane, b"", time_left)
+
+        def free_one() -> None:
+            slots.leave("holder")
+            self.assertEqual([slots.take("new", 0, b""), slots.take("younger", 1, b"")], [False, False])
+            self.assertTrue(slots.take("older", 2, b""))
+            slots.leave("older")
+
+        self.patch(_SHARED_SLOTS=1, _LANE_SLOTS=0)
+        slots = violet._Slots()
+        self.assertTrue(slots.take("holder", 0, b""))
+        wait("older", 2, lambda: wait("younger", 1, free_one) or slots.leave("younger"))
 
     def test_the_calls_on_a_crowded_stream_rarely_poll(self) -> None:
         client = self.client(StreamNode(self))
