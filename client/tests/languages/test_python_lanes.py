@@ -212,6 +212,20 @@ class Lanes(Warm):
 
         self.check(slow, lambda client: client.get("k"))
 
+    def test_short_reads_that_keep_coming_do_not_hold_up_a_queued_one(self) -> None:
+        async def read_short() -> None:
+            for _ in range(20):
+                await client.get("short")
+
+        async def run() -> None:
+            await asyncio.gather(read_short(), read_short(), read_short(), client.get("queued"))
+
+        self.patch(_ASYNC_CALLS_MAX=1)
+        client = self.client(node := StreamNode(self), kind=violet.AsyncClient)
+        client._lengths.record_short(b"short")
+        asyncio.run(run())
+        self.assertLess([b"queued" in datagram for datagram in node.udp.received].index(True), 10)
+
     def test_other_keys_do_not_wait_for_a_hot_one(self) -> None:
         self.check(lambda client: [client.increment("slow") for _ in range(200)], lambda client: client.set("k", "v"))
 
