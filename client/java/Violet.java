@@ -6651,7 +6651,7 @@ public final class Violet implements AutoCloseable {
         private ByteBuffer encode(byte[] id, long startByMs, byte[] command) {
             int length = Protocol.ID_BYTES + Integer.BYTES + command.length;
             ByteBuffer frame = Bytes.littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
-            frame.put(id).putInt((int) (startByMs - greetedAtMs)).put(command);
+            frame.put(id).putInt((int) Math.max(0, startByMs - greetedAtMs)).put(command);
             return cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array());
         }
 
@@ -6717,8 +6717,8 @@ public final class Violet implements AutoCloseable {
      * Sends an engine's long values over TCP, with one stream per lane. The requests of a stalled stream move to
      * another server, but the stream stays open, so a late greeting or reply still counts. It also outlives its calls.
      *
-     * <p>A stream drains if it holds unwritten bytes of an abandoned write, or is silent after reuse: a new connection
-     * takes its lane, and it is only read for the replies that it owes.
+     * <p>A stream drains if it holds unwritten bytes of an abandoned write, or after reuse is silent or rejects a timely
+     * request as too late: a new connection takes its lane, and it is only read for the replies that it owes.
      */
     private static final class Streams {
         /** Half the time after which a node closes an idle stream. It may close one earlier. */
@@ -7197,11 +7197,12 @@ public final class Violet implements AutoCloseable {
                 return;
             }
             stream.unanswered.poll();
+            boolean wasReused = stream.isReused;
             stream.isReused = true;
             if (request == null || request.transfer == null) {
                 return;
             } else if (reply.status == TOO_LATE) {
-                onTooLate(stream, request);
+                onTooLate(stream, request, wasReused);
             } else if (client.clientKey != null && request.hasLeft && Protocol.REFUSALS.containsKey(reply.status)) {
                 onRefusedWrite(stream, request, reply);
             } else if (reply.status != Status.OVERLOAD || request.transfer.stream == stream) {
@@ -7224,10 +7225,16 @@ public final class Violet implements AutoCloseable {
             }
         }
 
-        private void onTooLate(Stream stream, Request request) {
+        private void onTooLate(Stream stream, Request request, boolean wasReused) {
             request.onRejected(stream.server);
             Transfer transfer = request.transfer;
-            if (++transfer.tooLate == request.sent && !transfer.isSlow) {
+            boolean isUnexecuted = ++transfer.tooLate == request.sent;
+            long limitMs = transfer.sentAtMs + (transfer.isSlow ? SLOW_START_WITHIN_MS : START_WITHIN_MS);
+            if (isUnexecuted && wasReused && !stream.isDraining && Clock.nowMs() < limitMs) {
+                // Limits count from the greeting, so only a new one corrects a clock that has paused or jumped.
+                drain(stream, List.of());
+            }
+            if (isUnexecuted && !transfer.isSlow) {
                 transfer.isSlow = true;
                 request.sendByMs = Clock.NEVER;
                 if (stream.isDraining) {

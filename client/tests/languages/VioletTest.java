@@ -112,6 +112,7 @@ final class VioletTest {
         tests.put("a node without pieces gets small batches and a stream", VioletTest::noPieces);
         tests.put("a write in pieces that may have executed never moves to a stream", VioletTest::executedPieces);
         tests.put("a streamed write is retried only while that is safe", VioletTest::streamRetries);
+        tests.put("a reused stream that rejects a timely write as too late is renewed", VioletTest::pausedClocks);
         tests.put("a stalled stream fails over, and its late reply counts", VioletTest::streamFailover);
         tests.put("a stream limits values and pipelined requests", VioletTest::streamLimits);
         tests.put("without streams, only what fits a datagram is sent", VioletTest::noStreams);
@@ -1787,12 +1788,37 @@ final class VioletTest {
                 says(failure(Violet.TimedOutException.class, token), "may have been executed");
 
                 token = violet.async().set("key", filler(59_001));
+                respond(stream, nextRequest(stream), 0);
+                token.get();
+            }
+            equal(server.received.size(), 0);
+        }
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT)) {
+            Future<Long> token = violet.async().set("key", filler(59_001));
+            try (Socket stream = greet(server, 0, 1 << 20)) {
                 respond(stream, nextRequest(stream), 0x44);
                 equal(120_000 <= nextRequest(stream).getInt(16), true);
                 stream.getOutputStream().write(buffer(4).putInt((1 << 20) + 38).array());
                 says(failure(Violet.TimedOutException.class, token), "malformed reply");
             }
             equal(server.received.size(), 0);
+        }
+    }
+
+    private static void pausedClocks() throws Exception {
+        try (Server server = new Server(one -> List.of()); Violet violet = new Violet(server.address(), PATIENT)) {
+            Future<Long> token = violet.async().set("key", filler(59_001));
+            try (Socket old = greet(server, 0, 1 << 20)) {
+                respond(old, nextRequest(old), 0);
+                token.get();
+                token = violet.async().set("key", filler(59_001));
+                respond(old, nextRequest(old), 0x44);
+                equal(bytesUntilClose(old), 0);
+            }
+            try (Socket renewed = greet(server, 0, 1 << 20)) {
+                respond(renewed, nextRequest(renewed), 0);
+                equal(token.get(), 5L);
+            }
         }
     }
 

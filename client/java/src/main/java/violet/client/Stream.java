@@ -290,7 +290,7 @@ final class Stream {
     private ByteBuffer encode(byte[] id, long startByMs, byte[] command) {
         int length = Protocol.ID_BYTES + Integer.BYTES + command.length;
         ByteBuffer frame = Bytes.littleEndian(new byte[HEAD_BYTES + length]).putInt(length).position(HEAD_BYTES);
-        frame.put(id).putInt((int) (startByMs - greetedAtMs)).put(command);
+        frame.put(id).putInt((int) Math.max(0, startByMs - greetedAtMs)).put(command);
         return cipher == null ? sign(frame.array()) : cipher.encrypt(frame.array());
     }
 

@@ -24,8 +24,8 @@ import violet.client.Violet.VioletException;
  * Sends an engine's long values over TCP, with one stream per lane. The requests of a stalled stream move to
  * another server, but the stream stays open, so a late greeting or reply still counts. It also outlives its calls.
  *
- * <p>A stream drains if it holds unwritten bytes of an abandoned write, or is silent after reuse: a new connection
- * takes its lane, and it is only read for the replies that it owes.
+ * <p>A stream drains if it holds unwritten bytes of an abandoned write, or after reuse is silent or rejects a timely
+ * request as too late: a new connection takes its lane, and it is only read for the replies that it owes.
  */
 final class Streams {
     /** Half the time after which a node closes an idle stream. It may close one earlier. */
@@ -504,11 +504,12 @@ final class Streams {
             return;
         }
         stream.unanswered.poll();
+        boolean wasReused = stream.isReused;
         stream.isReused = true;
         if (request == null || request.transfer == null) {
             return;
         } else if (reply.status == TOO_LATE) {
-            onTooLate(stream, request);
+            onTooLate(stream, request, wasReused);
         } else if (client.clientKey != null && request.hasLeft && Protocol.REFUSALS.containsKey(reply.status)) {
             onRefusedWrite(stream, request, reply);
         } else if (reply.status != Status.OVERLOAD || request.transfer.stream == stream) {
@@ -531,10 +532,16 @@ final class Streams {
         }
     }
 
-    private void onTooLate(Stream stream, Request request) {
+    private void onTooLate(Stream stream, Request request, boolean wasReused) {
         request.onRejected(stream.server);
         Transfer transfer = request.transfer;
-        if (++transfer.tooLate == request.sent && !transfer.isSlow) {
+        boolean isUnexecuted = ++transfer.tooLate == request.sent;
+        long limitMs = transfer.sentAtMs + (transfer.isSlow ? SLOW_START_WITHIN_MS : START_WITHIN_MS);
+        if (isUnexecuted && wasReused && !stream.isDraining && Clock.nowMs() < limitMs) {
+            // Limits count from the greeting, so only a new one corrects a clock that has paused or jumped.
+            drain(stream, List.of());
+        }
+        if (isUnexecuted && !transfer.isSlow) {
             transfer.isSlow = true;
             request.sendByMs = Clock.NEVER;
             if (stream.isDraining) {
