@@ -21,6 +21,7 @@ use crate::cookies::Keys;
 use crate::prepared::Owned;
 use crate::results::Error;
 use crate::wire::cluster::ClusterTag;
+use crate::wire::stream::TOO_LATE;
 use crate::wire::{Format, MessageId, Status};
 use connection::{CLOSED, Connection, Fault};
 use draining::StreamId;
@@ -327,14 +328,21 @@ impl<S: StreamSocket> Streams<S> {
         let connection = self.connections.get_mut(&stream).expect("the caller listed it");
         let is_overdue = !connection.is_open() && self.clock.has_reached(connection.opened_at + OPEN_MAX);
         let (progress_at, ended_before) = (connection.progress_at, ended.len());
+        let (opened_at, mut has_drifted) = (connection.opened_at, false);
         let outcome = connection.advance(now, |ticket, reply| {
             let Some(transfer) = self.transfers.get_mut(&ticket) else { return };
+            if matches!(reply, Err(TOO_LATE)) && transfer.suspects_drift(now, opened_at) {
+                // Start deadlines count from the greeting, so only a new stream corrects them.
+                has_drifted = true;
+                return transfer.on_unsent(now, stream);
+            }
             if transfer.attempts == 1 {
                 self.latency = (self.latency * 7 / 8).max(now - transfer.waiting_since);
             }
             let end = transfer.on_reply(now, stream, reply, timeouts);
             ended.extend(end.and_then(|end| Some((self.transfers.remove(&ticket)?.job, end))));
         });
+        connection.is_draining |= has_drifted;
         self.has_heard |= connection.heard_at == now;
         outcome?;
         if connection.is_uploading() && self.clock.has_reached(connection.progress_at + timeouts.stall / 2) {

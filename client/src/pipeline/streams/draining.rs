@@ -1,7 +1,8 @@
 //! Takes streams out of use without failing their calls.
 //!
 //! A *draining* stream takes no new request, and makes way for a new one to its server. Its replies still count, and it is closed
-//! once no call awaits one. A stream drains if it has unsent bytes of an abandoned write, falls silent after reuse, or is too old.
+//! once no call awaits one. A stream drains if it has unsent bytes of an abandoned write, falls silent after reuse, is too old,
+//! or rejects a timely request as too late.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -50,6 +50,8 @@ struct Log {
     room: Option<usize>,
     /// Until this time, the peer acknowledges a byte per millisecond.
     delivered_at: Duration,
+    /// The time that has passed on the nodes while the client's clock stood still.
+    paused: Duration,
 }
 
 impl Log {
@@ -65,6 +67,8 @@ struct Socket {
     log: Rc<RefCell<Log>>,
     signer: Signer,
     greeted_at: Duration,
+    /// [`Log::paused`] when it connected.
+    paused: Duration,
     replies: VecDeque<u8>,
     is_closed: bool,
     epoch: u32,
@@ -146,12 +150,14 @@ impl Socket {
     }
 
     fn serve(&mut self, request: &[u8], out: &mut Vec<u8>) {
-        let mut id = MessageId([0; 16]);
+        let (mut id, mut is_late) = (MessageId([0; 16]), false);
         if let Some((bytes, rest)) = request[REQUEST_HEAD_BYTES..].split_first_chunk() {
             id = MessageId(*bytes);
             let start_by =
                 self.greeted_at.as_millis() as u32 + u32::from_le_bytes(*rest.first_chunk().unwrap());
             self.log.borrow_mut().note(&format!("n{} gets {} to start by {start_by}", self.port, id.0[0]));
+            let log = self.log.borrow();
+            is_late = u128::from(start_by) < (log.now + log.paused - self.paused).as_millis();
         }
         let status = match self.node {
             Node::Hangs => return,
@@ -160,6 +166,7 @@ impl Socket {
                 return out.extend(((MIB + stream::OVERHEAD_BYTES_MAX + 1) as u32).to_le_bytes());
             }
             Node::NeedsKey if !self.signer.verify(request) => Refusal::WrongClientKey.status(),
+            _ if is_late => TOO_LATE,
             Node::Answers(status) => status,
             _ => Status::Success,
         };
@@ -217,6 +224,7 @@ impl World {
                 log,
                 signer,
                 greeted_at: now,
+                paused: self.log.borrow().paused,
                 replies: VecDeque::new(),
                 is_closed: false,
                 epoch: self.log.borrow().epoch,

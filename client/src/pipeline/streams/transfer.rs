@@ -25,6 +25,7 @@ const DISPLACED_PAUSE_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) job: Job,
+    submitted_at: Duration,
     /// When it last waited for a working stream, or else was submitted.
     pub(super) waiting_since: Duration,
     /// When the current pass over the servers starts. A server that fails after this time is skipped in that pass.
@@ -50,6 +51,7 @@ impl Transfer {
         Self {
             reports_silence: job.is_tcp_attempt && job.command.kind().is_read(),
             job,
+            submitted_at: now,
             waiting_since: now,
             round_at: now,
             holders: Vec::new(),
@@ -118,7 +120,16 @@ impl Transfer {
         if self.is_slow || self.is_read() { now + SLOW_START_WITHIN } else { first + START_WITHIN }
     }
 
-    /// Ends an attempt that will never leave completely. For a live call, it does not count.
+    /// Whether [`TOO_LATE`] from a stream that opened at this time suggests that the client's clock has paused since the
+    /// greeting: the stream is older than the command, which has not executed and was in time.
+    pub(super) fn suspects_drift(&self, now: Duration, opened_at: Duration) -> bool {
+        let limit = if self.is_slow { SLOW_START_WITHIN } else { START_WITHIN };
+        opened_at < self.submitted_at
+            && (self.attempts == 1 || self.is_slow)
+            && now < self.waiting_since + limit
+    }
+
+    /// Ends an attempt that will never leave completely, or that a stale greeting made late. For a live call, it does not count.
     pub(super) fn on_unsent(&mut self, now: Duration, stream: StreamId) {
         // The request may be left over from an earlier job with the same ticket.
         let Some(position) = self.holders.iter().position(|&holder| holder == stream) else { return };

@@ -34,6 +34,31 @@ fn a_reused_stream_that_falls_silent_is_replaced_at_any_size() {
 }
 
 #[test]
+fn a_stream_is_renewed_after_the_clock_has_paused() {
+    for seconds in [7, 3_600] {
+        let world = World::new(&[WORKING; 2], Some(600)).set(MIB);
+        world.log.borrow_mut().paused = Duration::from_secs(seconds);
+        world.set(MIB).set(MIB).check(expect![[r#"
+            0 connect n0
+            0 n0 gets 1 to start by 5000
+            0 Ok(Stored(7))
+            0 n0 gets 2 to start by 5000
+            0 connect n0
+            0 n0 gets 2 to start by 5000
+            0 Ok(Stored(7))
+            0 n0 gets 3 to start by 5000
+            0 Ok(Stored(7))
+        "#]]);
+    }
+}
+
+#[test]
+fn a_node_that_sheds_gets_one_new_stream_per_command() {
+    let text = World::new(&[Node::Answers(TOO_LATE)], None).set(MIB).set(MIB).text();
+    assert_eq!((text.matches("connect").count(), text.matches("gets").count()), (2, 5), "{text}");
+}
+
+#[test]
 fn an_upload_with_a_later_start_deadline_is_not_resent() {
     let mut world = World::new(&[Node::Answers(TOO_LATE)], None);
     world.submit(MIB);
