@@ -568,7 +568,8 @@ public final class Violet implements AutoCloseable {
 
     /**
      * The calls of a client with futures. One I/O thread serves all of them and batches concurrent ones. Operations
-     * on one key run in the order of their calls. Callbacks run on a separate pool.
+     * on one key run in the order of their calls. Callbacks run on a separate pool, with the context class loader
+     * of the thread that made the call.
      *
      * <p>Invalid arguments throw at once; any other failure completes the future. Nothing more is sent of a write
      * whose future is cancelled, but one that was already sent may still take effect.
@@ -1882,6 +1883,8 @@ public final class Violet implements AutoCloseable {
     private static final class CallFuture<T> extends CompletableFuture<T> {
         /** Null once it is not needed, so that a kept future does not keep its requests. */
         private volatile Runnable onAbandon;
+        /** The caller's context class loader. The completion threads may serve several applications. */
+        private final ClassLoader loader = Thread.currentThread().getContextClassLoader();
 
         CallFuture(Runnable onAbandon) {
             this.onAbandon = onAbandon;
@@ -1889,13 +1892,18 @@ public final class Violet implements AutoCloseable {
             whenComplete((result, error) -> abandon());
         }
 
-        /** Completes it with the outcome of its call. */
+        /** Completes it with the outcome of its call. Its callbacks see the caller's context class loader. */
         void conclude(Supplier<T> result) {
             onAbandon = null;
+            Thread thread = Thread.currentThread();
+            ClassLoader own = thread.getContextClassLoader();
+            thread.setContextClassLoader(loader);
             try {
                 complete(result.get());
             } catch (RuntimeException | Error error) {
                 completeExceptionally(error);
+            } finally {
+                thread.setContextClassLoader(own);
             }
         }
 

@@ -121,6 +121,7 @@ final class VioletTest {
         tests.put("the pages of a scan name the unreachable members", VioletTest::scanReports);
         tests.put("interrupts and close end a call", VioletTest::interruptions);
         tests.put("neither cancelled calls nor blocked callbacks delay others", VioletTest::cancellation);
+        tests.put("callbacks have the context class loader of their call", VioletTest::classLoaders);
         tests.put("the queue of futures is bounded", VioletTest::queueLimits);
         tests.put("an open node gets one hello, whose answer is no result", VioletTest::hellos);
         tests.put("duplicated challenges fail nothing and repeat no counter", VioletTest::challenges);
@@ -2058,6 +2059,27 @@ final class VioletTest {
             gate.release();
             equal(server.received.stream().map(VioletTest::command).collect(Collectors.toList()),
                 List.of(Violet.Protocol.REMOVE, Violet.Protocol.GET, Violet.Protocol.GET));
+        }
+    }
+
+    private static void classLoaders() throws Exception {
+        ClassLoader own = Thread.currentThread().getContextClassLoader();
+        Semaphore gate = new Semaphore(0);
+        try (Server server = new Server(one -> {
+            gate.acquireUninterruptibly();
+            return List.of(reply(one, ""));
+        }); Violet violet = new Violet(server.address(), PATIENT)) {
+            for (boolean succeeds : List.of(true, true, false)) {
+                ClassLoader application = new ClassLoader() { };
+                Thread.currentThread().setContextClassLoader(application);
+                Future<ClassLoader> seen =
+                    violet.async().get("key").handle((value, error) -> Thread.currentThread().getContextClassLoader());
+                Thread.currentThread().setContextClassLoader(own);
+                Test end = succeeds ? gate::release : violet::close;
+                end.run();
+                equal(seen.get(), application);
+            }
+            gate.release();
         }
     }
 

@@ -13,6 +13,8 @@ import java.util.function.Supplier;
 final class CallFuture<T> extends CompletableFuture<T> {
     /** Null once it is not needed, so that a kept future does not keep its requests. */
     private volatile Runnable onAbandon;
+    /** The caller's context class loader. The completion threads may serve several applications. */
+    private final ClassLoader loader = Thread.currentThread().getContextClassLoader();
 
     CallFuture(Runnable onAbandon) {
         this.onAbandon = onAbandon;
@@ -20,13 +22,18 @@ final class CallFuture<T> extends CompletableFuture<T> {
         whenComplete((result, error) -> abandon());
     }
 
-    /** Completes it with the outcome of its call. */
+    /** Completes it with the outcome of its call. Its callbacks see the caller's context class loader. */
     void conclude(Supplier<T> result) {
         onAbandon = null;
+        Thread thread = Thread.currentThread();
+        ClassLoader own = thread.getContextClassLoader();
+        thread.setContextClassLoader(loader);
         try {
             complete(result.get());
         } catch (RuntimeException | Error error) {
             completeExceptionally(error);
+        } finally {
+            thread.setContextClassLoader(own);
         }
     }
 

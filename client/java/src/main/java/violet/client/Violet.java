@@ -517,7 +517,8 @@ public final class Violet implements AutoCloseable {
 
     /**
      * The calls of a client with futures. One I/O thread serves all of them and batches concurrent ones. Operations
-     * on one key run in the order of their calls. Callbacks run on a separate pool.
+     * on one key run in the order of their calls. Callbacks run on a separate pool, with the context class loader
+     * of the thread that made the call.
      *
      * <p>Invalid arguments throw at once; any other failure completes the future. Nothing more is sent of a write
      * whose future is cancelled, but one that was already sent may still take effect.
