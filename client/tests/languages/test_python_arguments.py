@@ -24,6 +24,10 @@ class Arguments(unittest.TestCase):
             for ttl in ("60", datetime.max):
                 self.assertRaisesRegex(TypeError, "ttl is a number of seconds, a timedelta or None", op, ttl=ttl)
 
+    def test_a_port_as_the_second_argument_is_explained(self) -> None:
+        for kind in (violet.Client, violet.AsyncClient):
+            self.assertRaisesRegex(TypeError, "waits is 4410.*HOST:PORT", kind, "localhost", 4410)
+
     def test_only_an_explicit_token_of_none_warns_and_names_the_caller(self) -> None:
         async def remove(*token: int | None) -> None:
             with Server(succeed) as server, violet.Client([server.address], PATIENT) as blocking:

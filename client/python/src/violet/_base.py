@@ -99,6 +99,8 @@ class _BaseClient:
         encrypt: bool = False,
         fail_fast: bool = False,
     ) -> None:
+        if isinstance(waits, (int, float)):
+            raise TypeError('waits is %r; it must list timeouts. A port belongs in servers, as "HOST:PORT"' % waits)
         self._is_adaptive = waits is None
         self._waits = WAITS if waits is None else tuple(waits)
         if not self._waits:
