@@ -3934,7 +3934,11 @@ public final class Violet implements AutoCloseable {
         }
 
         private TimedOutException missedDeadline(Call call) {
-            return timedOut("no reply within the deadline of " + client.deadlineMs + " ms", call);
+            String asked = call.requests.stream().filter(request -> request.isOpen && 0 < request.sent)
+                .flatMap(request -> request.servers.stream().limit(request.turn + 1))
+                .map(server -> server.name).distinct().collect(Collectors.joining(", "));
+            String source = asked.isEmpty() ? "" : " from " + asked;
+            return timedOut("no reply" + source + " within the deadline of " + client.deadlineMs + " ms", call);
         }
 
         private TimedOutException timedOut(String what, Call call) {

@@ -709,6 +709,9 @@ final class VioletTest {
                 Violet limited = new Violet(server.address(), patient().deadline(SHORT));
                 Violet violet = new Violet(server.address(), SHORT, SHORT)) {
             says(fails(Violet.TimedOutException.class, () -> limited.get("key")), "deadline of 20 ms");
+            // On a busy host, a call can expire before it is sent.
+            eventually(() -> fails(Violet.TimedOutException.class, () -> limited.get("key")).getMessage()
+                .contains("no reply from " + server.address() + " within"));
             says(fails(Violet.SomeFailedException.class, () -> limited.getMany("a", "b")), "deadline of 20 ms");
             Violet.SomeFailedException failed =
                 fails(Violet.SomeFailedException.class, () -> violet.removeMany(numbers(10_000)));

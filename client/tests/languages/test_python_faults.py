@@ -226,6 +226,12 @@ class Outages(unittest.TestCase):
         for _ in range(3):
             self.assertRaisesRegex(violet.TimedOut, "deadline", client.get, "k")
 
+    def test_a_missed_deadline_names_the_server(self) -> None:
+        _, client = Network(self, {}), violet.Client(ONE, deadline=0.5)
+        message = f"no reply from {client.servers[0]} within the deadline of 0.5 s"
+        self.assertRaisesRegex(violet.TimedOut, message, client.set, "k", "v")
+        self.assertRaisesRegex(violet.SomeFailed, message, client.get_many, ["a", "b"])
+
     def test_a_key_that_times_out_on_live_servers_is_no_outage(self) -> None:
         Network(self, {1: lambda request: [] if b"stuck" in request else succeed(request)})
         client = violet.Client(ONE, deadline=0.5, fail_fast=True)

@@ -318,7 +318,11 @@ class _Call:
             if flight.sent_at + max(client._link.least_rtt, client._short_wait) <= now:
                 client._suspect(flight.server, now)
                 self.on_silence(flight, now)
-        self.abandon(TimedOut("no reply within the deadline of %g s%s" % (client._deadline, self.cause())))
+        asked = [server for one in self.pending.values() if one.sent for server in one.servers[: one.turn + 1]]
+        asked += [flight.server for flight in self.flights.values()]
+        asked += [stream.server for stream in self.streams.open] if self.streams else []
+        source = " from " + ", ".join(dict.fromkeys(map(str, asked))) if asked else ""
+        self.abandon(TimedOut("no reply%s within the deadline of %g s%s" % (source, client._deadline, self.cause())))
 
     def on_silence(self, flight: _Flight, now: float) -> None:
         self.channel.on_silence(flight.sent_at, now)
