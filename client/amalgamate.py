@@ -85,10 +85,27 @@ def join_python() -> str:
     sources = read_sources(PYTHON_SOURCES, "*.py")
     if different := sources.keys() ^ set(PYTHON_MODULES):
         sys.exit(f"PYTHON_MODULES in client/amalgamate.py and client/{PYTHON_SOURCES} differ in {sorted(different)}")
+    sources["_client"] = copy_docstrings(sources["_client"])
     preambles, bodies = zip(*(split_python(sources[name]) for name in PYTHON_MODULES), strict=True)
     docstring = ast.get_source_segment(sources["__init__"], preambles[0][0])
     imports = merge_imports([statement for preamble in preambles for statement in preamble])
     return f"{header('#', PYTHON_SOURCES)}{docstring}\n\n{imports}\n" + "\n\n".join(bodies)
+
+
+def copy_docstrings(source: str) -> str:
+    """Gives the methods of `AsyncClient` the docstrings of `Client`, so that editors show them."""
+    classes = {node.name: node.body for node in ast.parse(source).body if isinstance(node, ast.ClassDef)}
+    lines = source.split("\n")
+    docstrings = {
+        method.name: lines[method.body[0].lineno - 1 : method.body[0].end_lineno]
+        for method in classes["Client"]
+        if isinstance(method, ast.FunctionDef) and ast.get_docstring(method)
+    }
+    for method in reversed(classes["AsyncClient"]):
+        if isinstance(method, ast.AsyncFunctionDef) and not ast.get_docstring(method):
+            start = method.body[0].lineno - 1
+            lines[start:start] = docstrings.get(method.name, [])
+    return "\n".join(lines)
 
 
 def split_python(source: str) -> tuple[list[ast.stmt], str]:

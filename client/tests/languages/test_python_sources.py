@@ -61,6 +61,10 @@ class Sources(unittest.TestCase):
     def test_it_has_the_exports_of_the_single_file(self):
         self.assertEqual(set(violet.__all__) - set(vars(self.package)), set())
 
+    def test_the_single_file_documents_the_async_methods(self):
+        for name in [name for name in vars(violet.Client) if not name.startswith("_")]:
+            self.assertEqual(getattr(violet.AsyncClient, name).__doc__, getattr(violet.Client, name).__doc__, name)
+
     def test_it_runs_as_a_program(self):
         usage = subprocess.check_output([sys.executable, "-B", "-m", "violet", "--help"], cwd=SOURCES.parent)
         self.assertIn(b"--servers", usage)
