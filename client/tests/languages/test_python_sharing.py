@@ -106,10 +106,10 @@ class Crowds(Case):
             self.assertEqual(pool.submit(client.set, "k", "v").result(20), 7)
         self.assertEqual(len(admission.threads), violet._UNPACED_CALLS_MAX)
 
-    def test_a_call_beyond_the_limit_makes_later_ones_wait(self) -> None:
+    def test_calls_line_up_once_they_outnumber_the_shared_sockets(self) -> None:
         admission, seen = violet._Admission(), []
         client = self.client(StreamNode(self))
-        admission.threads.update(range(violet._UNPACED_CALLS_MAX))
+        admission.threads.update(range(violet._SHARED_SLOTS))
         with (
             mock.patch.object(violet, "_ADMISSION", admission),
             mock.patch("time.sleep", lambda _: seen.append(admission.last_turn.locked())),
