@@ -4056,6 +4056,8 @@ public final class Violet implements AutoCloseable {
     private static final class EnginePool {
         /** Each has a selector and a UDP socket. Further callers share an I/O thread, which batches their requests. */
         private static final int ENGINES_MAX = 8;
+        /** With this many calls on the I/O thread, new ones join them. Otherwise they would pass, and take its CPU time. */
+        private static final int CROWD_CALLS = 64;
         /** {@code Thread.isVirtual}; null if the JDK has no virtual threads. */
         private static final MethodHandle IS_VIRTUAL = findIsVirtual();
 
@@ -4067,9 +4069,9 @@ public final class Violet implements AutoCloseable {
             this.client = client;
         }
 
-        /** Null if all are in use, and for a virtual thread, whose carrier a selector can block. */
+        /** Null if all are in use, in a crowd, and for a virtual thread, whose carrier a selector can block. */
         Engine borrow() {
-            if (isOnVirtualThread() || !permits.tryAcquire()) {
+            if (isOnVirtualThread() || CROWD_CALLS <= client.blockingLoop.blockedCallers.get() || !permits.tryAcquire()) {
                 return null;
             }
             try {
@@ -4130,6 +4132,8 @@ public final class Violet implements AutoCloseable {
         private final Violet client;
         /** Something has changed since the thread last took calls. */
         private volatile boolean isWoken;
+        /** The threads that wait in {@link #finish}. */
+        final AtomicInteger blockedCallers = new AtomicInteger();
         // This object's monitor guards the rest.
         private final Deque<Call> submitted = new ArrayDeque<>();
         private final List<Call> cancelled = new ArrayList<>();
@@ -4176,6 +4180,7 @@ public final class Violet implements AutoCloseable {
             CountDownLatch done = new CountDownLatch(1);
             call.onDone = done::countDown;
             call.keys = new HashMap<>();
+            blockedCallers.incrementAndGet();
             try {
                 post(call).wakeup();
                 if (client.deadlineMs != Clock.NEVER
@@ -4188,6 +4193,8 @@ public final class Violet implements AutoCloseable {
                 abandon(call);
                 Thread.currentThread().interrupt();
                 throw new InterruptedCallException();
+            } finally {
+                blockedCallers.decrementAndGet();
             }
         }
 

@@ -157,6 +157,7 @@ final class VioletTest {
         tests.put("calls fail fast in an outage, until a probe is answered", VioletTest::outages);
         tests.put("a streamed read goes to a replica", VioletTest::routedStreams);
         tests.put("virtual threads share one engine", VioletTest::virtualThreads);
+        tests.put("a new call joins a crowd on the I/O thread", VioletTest::crowds);
         tests.put("a timeout on the I/O thread has the caller's stack", VioletTest::stacks);
         tests.put("changes of state are logged once, without keys", VioletTest::logs);
         String servers = System.getenv("VIOLET_SERVERS");
@@ -2230,6 +2231,19 @@ final class VioletTest {
             for (Future<?> read : pool.invokeAll(Collections.<Callable<Object>>nCopies(1_000, () -> violet.get("key")))) {
                 read.get();
             }
+            equal(violet.engines.size(), 1);
+        }
+    }
+
+    private static void crowds() throws Exception {
+        try (Server server = new Server(VioletTest::storing); Violet violet = new Violet(server.address(), PATIENT)) {
+            List<Thread> uploaders = new ArrayList<>();
+            for (String key : numbers(80)) {
+                uploaders.add(new Thread(new FutureTask<>(() -> violet.set(key, filler(59_001)))));
+            }
+            uploaders.forEach(Thread::start);
+            eventually(() -> uploaders.stream().allMatch(thread -> thread.getState() == Thread.State.WAITING));
+            violet.get("key");
             equal(violet.engines.size(), 1);
         }
     }

@@ -13,6 +13,8 @@ import java.util.concurrent.Semaphore;
 final class EnginePool {
     /** Each has a selector and a UDP socket. Further callers share an I/O thread, which batches their requests. */
     private static final int ENGINES_MAX = 8;
+    /** With this many calls on the I/O thread, new ones join them. Otherwise they would pass, and take its CPU time. */
+    private static final int CROWD_CALLS = 64;
     /** {@code Thread.isVirtual}; null if the JDK has no virtual threads. */
     private static final MethodHandle IS_VIRTUAL = findIsVirtual();
 
@@ -24,9 +26,9 @@ final class EnginePool {
         this.client = client;
     }
 
-    /** Null if all are in use, and for a virtual thread, whose carrier a selector can block. */
+    /** Null if all are in use, in a crowd, and for a virtual thread, whose carrier a selector can block. */
     Engine borrow() {
-        if (isOnVirtualThread() || !permits.tryAcquire()) {
+        if (isOnVirtualThread() || CROWD_CALLS <= client.blockingLoop.blockedCallers.get() || !permits.tryAcquire()) {
             return null;
         }
         try {

@@ -16,6 +16,7 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import violet.client.Violet.Async;
@@ -36,6 +37,8 @@ final class EventLoop implements Runnable {
     private final Violet client;
     /** Something has changed since the thread last took calls. */
     private volatile boolean isWoken;
+    /** The threads that wait in {@link #finish}. */
+    final AtomicInteger blockedCallers = new AtomicInteger();
     // This object's monitor guards the rest.
     private final Deque<Call> submitted = new ArrayDeque<>();
     private final List<Call> cancelled = new ArrayList<>();
@@ -82,6 +85,7 @@ final class EventLoop implements Runnable {
         CountDownLatch done = new CountDownLatch(1);
         call.onDone = done::countDown;
         call.keys = new HashMap<>();
+        blockedCallers.incrementAndGet();
         try {
             post(call).wakeup();
             if (client.deadlineMs != Clock.NEVER
@@ -94,6 +98,8 @@ final class EventLoop implements Runnable {
             abandon(call);
             Thread.currentThread().interrupt();
             throw new InterruptedCallException();
+        } finally {
+            blockedCallers.decrementAndGet();
         }
     }
 
