@@ -9,7 +9,6 @@ fn check_sample(mode: &str) {
         "loss=50% in 600ms",
         "loss=30% all 1000ms",
         "loss=50% out 3000ms",
-        "loss=50% all 3000ms",
         "delay=100ms one 3000ms",
         "fsync=100ms all 3000ms",
         "pause 600ms",
@@ -22,6 +21,12 @@ fn check_sample(mode: &str) {
 #[test]
 fn brief_faults_stay_brief_in_the_default_mode() {
     check_sample("default");
+}
+
+#[test]
+fn three_seconds_of_partial_loss_fail_no_more_requests_than_total_loss() {
+    let row = Sweep::new(1, Bugs::default()).check(Case::matching("default loss=50% all 3000ms")[0]);
+    assert!(row.violations.is_empty(), "{row}");
 }
 
 #[test]

@@ -39,9 +39,8 @@ fn runs_all_seeds() -> bool {
 
 #[test]
 fn the_same_seed_is_the_same_run_to_the_byte() {
-    let trouble = Duration::from_secs(if runs_all_seeds() { 6 } else { 2 });
     for profile in FaultProfile::ALL {
-        let hash = |seed| swarm::run(&Options { trouble, ..options(seed, Some(profile)) }).trace_hash;
+        let hash = |seed| swarm::run(&options(seed, Some(profile))).trace_hash;
         let first = hash(7);
         assert_eq!(first, hash(7), "{profile:?}");
         if profile == FaultProfile::Calm || runs_all_seeds() {
