@@ -203,6 +203,10 @@ impl Reassembly {
 
     /// The index of the fragment's body. A new body may evict old ones.
     fn place(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>, is_encrypted: bool) -> usize {
+        // The fragments of a body usually arrive together.
+        if self.wholes.back().is_some_and(|last| last.number == fragment.whole && last.sender == sender) {
+            return self.wholes.len() - 1;
+        }
         if let Some(place) = self.index.get(&(fragment.whole, sender)) {
             return (place - self.evicted) as usize;
         }
@@ -238,6 +242,9 @@ impl Reassembly {
 impl Whole {
     /// The group and index of each missing data fragment, if all are recoverable.
     fn holes(&self, shape: Shape) -> Option<Vec<(usize, usize)>> {
+        if (self.present.count_ones() as usize) < shape.parts {
+            return None;
+        }
         let is_present = |index: usize| self.present >> index & 1 == 1;
         let mut holes = Vec::new();
         for group in 0..shape.groups {
