@@ -3,6 +3,8 @@
 //! A full tick looks at every member, and may send to each. All nodes of a machine have such work at the same time, and if it
 //! starves them of CPU they fence themselves, which makes more of it.
 //!
+//! Full ticks are rare in a cluster of any size while it is calm.
+//!
 //! Invariant: in a large cluster, the later the controller is scheduled, the less it does. The light ticks in between, which
 //! detect pauses and isolation, keep their interval.
 
@@ -25,7 +27,7 @@ const DELAY_MAX: Duration = Duration::from_millis(240);
 /// The schedule of one controller.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// The member count of a large cluster; 0 in a small one, where every tick is full.
+    /// The member count of a large cluster; 0 in a small one, whose ticks keep their shortest interval.
     pub(super) members: u32,
     /// The last full tick found nothing to do, and nothing has changed since.
     pub(super) is_calm: bool,
@@ -52,7 +54,8 @@ impl Pace {
 
     /// When the next tick is due. A node that has lost the majority ticks at the highest rate, to detect the heal.
     pub(super) fn next_tick_at(&self, is_connected: bool) -> Instant {
-        self.ticked_at + if is_connected { self.full_every().min(LIGHT_EVERY) } else { TICK_EVERY }
+        let may_slow_down = is_connected && 0 < self.members;
+        self.ticked_at + if may_slow_down { self.full_every().min(LIGHT_EVERY) } else { TICK_EVERY }
     }
 
     /// Begins a tick if one is due, and returns whether it did. A tick may run a little early, to share a gossip
@@ -90,7 +93,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_large_cluster_works_less_while_it_is_calm_or_starved() {
+    fn a_calm_small_cluster_keeps_its_light_ticks() {
+        assert_eq!(ticks(&mut Pace { is_calm: true, ..Pace::default() }, 0), (200, 20));
+    }
+
+    #[test]
+    fn only_a_large_cluster_works_less_while_it_is_starved() {
         assert_eq!(ticks(&mut Pace::default(), 50), (100, 100));
         assert_eq!(ticks(&mut Pace { members: 100, is_calm: true, ..Pace::default() }, 0), (100, 10));
         let pace = &mut Pace { members: 100, ..Pace::default() };
