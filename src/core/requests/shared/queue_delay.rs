@@ -1,20 +1,19 @@
 //! Tells a standing queue from a burst, after CoDel (RFC 8289).
 //!
 //! CoDel drops a few packets and relies on TCP to slow down. Clients of a datagram service do not, so every request that has
-//! waited longer than the target is shed. Invariant: none is until the arrivals of a whole interval have all had to wait.
+//! waited long in a standing queue is shed. Invariant: none is until the arrivals of a whole interval have all waited for the target.
 
 use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The queueing delay above which a standing queue sheds requests: a third of the first timeout of the 2016 course's
+/// The queueing delay from which a queue can become a standing one: a third of the first timeout of the 2016 course's
 /// grading clients. The rest is for the other members.
 pub const TARGET: Duration = Duration::from_millis(200);
 /// Requests that arrive within this time are a burst, however long they take to serve.
 const INTERVAL: Duration = Duration::from_millis(300);
-/// The lower target that applies while over a third of the requests are shed anyway. An older write costs twice as
-/// much, because its coordinator must ask whether a retry has overtaken it.
-const HEAVY_TARGET: Duration = Duration::from_millis(70);
-const HEAVY_FROM: u64 = 512;
+/// The age above which a standing queue sheds requests. An older write costs twice as much, because its coordinator must
+/// ask whether a retry has overtaken it.
+const STANDING_AGE_MAX: Duration = Duration::from_millis(70);
 /// Only one in this many shed requests gets a reply, because a reply costs a good part of serving a request.
 const REPLY_ONE_IN: u64 = 16;
 
@@ -28,9 +27,6 @@ pub struct QueueDelay {
     /// When a request was last found overdue, in nanoseconds.
     overdue_at: AtomicU64,
     overdue: AtomicU64,
-    /// Rises by two for each overdue request, and falls by one for each other. From `HEAVY_FROM` on, `HEAVY_TARGET`
-    /// applies.
-    pressure: AtomicU64,
 }
 
 impl QueueDelay {
@@ -43,19 +39,14 @@ impl QueueDelay {
 
     #[cold]
     fn judge(&self, now: Instant, received_at: Instant) -> bool {
-        let (waited, pressure) =
-            (now.since(received_at), if self.is_standing(now) { self.pressure.load(Relaxed) } else { 0 });
-        let target = if pressure < HEAVY_FROM { TARGET } else { HEAVY_TARGET };
-        let is_overdue = target < waited && self.note_late(received_at);
+        let (waited, is_standing) = (now.since(received_at), self.is_standing(now));
+        let limit = if is_standing { STANDING_AGE_MAX } else { TARGET };
+        let is_overdue = limit < waited && self.note_late(received_at);
         if is_overdue {
             self.overdue_at.store(now.as_nanos(), Relaxed);
-        } else if pressure == 0 && waited < TARGET / 2 {
+        } else if !is_standing && waited < TARGET / 2 {
             self.first_late.store(0, Relaxed);
         }
-        self.pressure.store(
-            if is_overdue { (pressure + 2).min(2 * HEAVY_FROM) } else { pressure.saturating_sub(1) },
-            Relaxed,
-        );
         is_overdue
     }
 
@@ -72,8 +63,14 @@ impl QueueDelay {
     /// drained since.
     #[inline]
     pub fn is_standing(&self, now: Instant) -> bool {
+        self.is_standing_at(|| now)
+    }
+
+    /// Like [`Self::is_standing`], but reads the clock only after a request was late.
+    #[inline]
+    pub fn is_standing_at(&self, now: impl FnOnce() -> Instant) -> bool {
         self.first_late.load(Relaxed) != 0
-            && now.since(Instant::from_nanos(self.overdue_at.load(Relaxed))) < TARGET
+            && now().since(Instant::from_nanos(self.overdue_at.load(Relaxed))) < TARGET
     }
 
     /// Counts a shed request, and returns whether to tell its client.
@@ -107,10 +104,16 @@ mod tests {
     }
 
     #[test]
+    fn a_slight_overload_keeps_the_queue_as_short_as_a_heavy_one() {
+        let served = waits(&QueueDelay::default(), (0..12_000).map(|number| 800 * number));
+        assert!(9_600 <= served.len() && served[3_000..].iter().all(|waited| *waited <= STANDING_AGE_MAX));
+    }
+
+    #[test]
     fn lasting_overload_is_served_at_full_rate_within_the_target() {
         let queue = QueueDelay::default();
         let served = waits(&queue, (0..40_000).map(|number| 250 * number));
-        assert!(10_000 <= served.len() && served[2_000..].iter().all(|waited| *waited <= TARGET));
+        assert!(10_000 <= served.len() && served[2_000..].iter().all(|waited| *waited <= STANDING_AGE_MAX));
         assert_eq!(waits(&queue, [11_000_000; 1_000].into_iter()).len(), 1_000);
     }
 }
