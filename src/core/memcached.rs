@@ -6,6 +6,7 @@
 //! Invariant: a command that the cluster has not answered is reported as a server error, never as a miss.
 
 pub mod allowance;
+mod arena;
 mod binary;
 mod connection;
 mod dry_run;

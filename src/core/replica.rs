@@ -38,7 +38,7 @@ use crate::inject::Bugs;
 use crate::log::Entry;
 use crate::storage::digest::{ALL_LEAVES, Digest};
 use crate::storage::retained::RetainedTombstones;
-use crate::storage::{Budget, Cursor, Engine, Meta, PartitionSize, Scan, Usage, Visitor};
+use crate::storage::{Budget, Cursor, Engine, Intent, Meta, PartitionSize, Scan, Usage, Visitor};
 use crate::time::{Duration, Instant};
 use completeness::Completeness;
 use eviction::Eviction;
@@ -163,8 +163,8 @@ impl Replica {
     }
 
     /// See [`Engine::prefetch`].
-    pub fn prefetch(&self, keys: &[(u16, &Key)]) {
-        self.engine.prefetch(keys);
+    pub fn prefetch(&self, keys: &[(u16, &Key)], intent: Intent) {
+        self.engine.prefetch(keys, intent);
     }
 
     /// Drops a key's record unless it is newer than `version`. Hints stay, and the loss of a value voids the receipts.

@@ -35,3 +35,6 @@ pub use entry::{NodeRequest, Requests, pieces};
 pub use op::Client;
 pub use protocol::{InProgress, Protocol};
 pub use shared::{Parts, RequestContext, Settings};
+
+/// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
+pub const STAGE_REQUESTS: usize = 16;

@@ -27,6 +27,15 @@ use violet_client::{Key, Value};
 /// Keys that one call of [`Engine::prefetch`] covers. More would not fit the L1 cache.
 pub const PREFETCH_KEYS_MAX: usize = 64;
 
+/// What the keys of a [prefetch](Engine::prefetch) are needed for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// Reads, which touch the index and the whole value.
+    Read,
+    /// Writes too, which also touch the digest and the checksum of the partition.
+    Write,
+}
+
 /// A value, a tombstone, a sibling set or an item. The default, a tombstone older than any write, represents an absent key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
@@ -275,9 +284,9 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     /// Whether memory is running out, so that a larger value may not fit.
     fn is_short(&self) -> bool;
 
-    /// Starts loading what reads and writes of these keys, each with its partition, will touch. It changes nothing,
+    /// Starts loading what reads or writes of these keys, each with its partition, will touch. It changes nothing,
     /// never waits for a lock, and ignores keys beyond [`PREFETCH_KEYS_MAX`].
-    fn prefetch(&self, keys: &[(u16, &Key)]);
+    fn prefetch(&self, keys: &[(u16, &Key)], intent: Intent);
 
     /// Looks a key up and appends its value's bytes, if it has a value, to `value`. The bytes of a set are
     /// its encoding.

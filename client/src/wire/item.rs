@@ -153,6 +153,13 @@ impl<'a> Command<'a> {
         }
     }
 
+    /// The length of the request in the raw format, which ends with the name and the value.
+    #[must_use]
+    #[inline]
+    pub fn raw_bytes(&self) -> usize {
+        RAW_LENGTH_AT + size_of::<u16>() + self.encoded_bytes()
+    }
+
     /// The length of the request's value.
     pub(super) fn encoded_bytes(&self) -> usize {
         HEAD_BYTES + self.name.len() + self.value.bytes.len()
@@ -287,6 +294,7 @@ mod tests {
                 let command = Command { verb, name, value, expiry, token: 3, delta: 4, initial };
                 let mut datagram = Vec::new();
                 command.encode(format, ID, &mut datagram);
+                assert!(format != Format::Raw || datagram.len() == command.raw_bytes());
                 assert_eq!(
                     decode_request(&datagram, Accept::Auto).unwrap().operation,
                     Operation::Unknown(COMMAND)

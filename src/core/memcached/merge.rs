@@ -22,7 +22,7 @@ pub(super) struct Merged {
 }
 
 /// The command with the effect of `earlier` followed by `later`, if there is one.
-pub(super) fn merge<'a>(earlier: &Command<'a>, later: &Command<'a>) -> Option<Command<'a>> {
+pub(super) fn merge<'a>(earlier: &Command<'_>, later: &Command<'a>) -> Option<Command<'a>> {
     // A missing counter must be created by the first command or by none, and must not expire at once.
     let creates_alike =
         earlier.initial.is_some() == later.initial.is_some() && !matches!(earlier.expiry, Expiry::AtMs(_));
@@ -32,7 +32,9 @@ pub(super) fn merge<'a>(earlier: &Command<'a>, later: &Command<'a>) -> Option<Co
         (Verb::Increment, Verb::Increment) if creates_alike => Some(Command {
             delta: earlier.delta.wrapping_add(later.delta),
             initial: earlier.initial.map(|initial| initial.wrapping_add(later.delta)),
-            ..*earlier
+            expiry: earlier.expiry,
+            value: Value { bytes: &[], version: earlier.value.version },
+            ..*later
         }),
         _ => None,
     }

@@ -1,13 +1,13 @@
 //! One command in a connection's pipeline.
 
 use super::Style;
+use super::arena::{Arena, Kept, Mark};
 use super::merge::Merged;
 use super::order::Access;
 use super::transaction::{Answer, Transaction};
-use crate::requests::op::OwnedOp;
 use crate::time::{Duration, Instant};
-use violet_client::wire::item::Verb;
-use violet_client::{MessageId, Status};
+use violet_client::wire::item::{Command, Verb};
+use violet_client::{Format, MessageId, Status, Value};
 
 /// How much of its timeout a command has used.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,7 +20,9 @@ pub(super) struct Budget {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) style: Style,
-    pub(super) echo: Box<[u8]>,
+    /// Where the arena ended when the command began. All its strings, and those of later commands, come after that.
+    pub(super) mark: Mark,
+    pub(super) echo: Kept,
     pub(super) state: State,
 }
 
@@ -56,10 +58,12 @@ pub(super) enum State {
     Merged,
     /// One or more consecutive commands whose formatted replies take this many bytes of the backlog.
     Formatted(usize),
+    /// The same for keys of a `get` that follow one in progress. Their replies are omitted if that one fails.
+    FormattedParts(usize),
     /// The command has its status and encoded reply, and waits for earlier commands.
     Done {
         status: Status,
-        reply: Box<[u8]>,
+        reply: Kept,
     },
 }
 
@@ -68,7 +72,7 @@ pub(super) enum State {
 pub(super) enum Request {
     Item {
         access: Access,
-        op: Box<OwnedOp>,
+        encoded: EncodedCommand,
     },
     /// No request is in flight: the transaction has not started, or has this answer to process.
     Paused {
@@ -79,29 +83,62 @@ pub(super) enum Request {
     Flush(Duration),
 }
 
+/// An item command with its request datagram.
+#[derive(Debug)]
+pub(super) struct EncodedCommand {
+    /// The command without its name and value, which are the end of the datagram.
+    fields: Command<'static>,
+    name_bytes: u32,
+    value_bytes: u32,
+    pub(super) datagram: Kept,
+}
+
+impl EncodedCommand {
+    #[inline]
+    pub(super) fn new(arena: &mut Arena, id: MessageId, command: &Command<'_>) -> Self {
+        let Command { verb, name, value, expiry, token, delta, initial } = *command;
+        let no_value = Value { bytes: &[], version: value.version };
+        Self {
+            fields: Command { verb, name: &[], value: no_value, expiry, token, delta, initial },
+            name_bytes: name.len() as u32,
+            value_bytes: value.bytes.len() as u32,
+            datagram: arena.keep_with(command.raw_bytes(), |out| command.encode(Format::Raw, id, out)),
+        }
+    }
+
+    /// The command and its datagram.
+    #[inline]
+    pub(super) fn get<'a>(&'a self, arena: &'a Arena) -> (Command<'a>, &'a [u8]) {
+        let datagram = arena.get(&self.datagram);
+        let (head, bytes) = datagram.split_at(datagram.len() - self.value_bytes as usize);
+        let name = &head[head.len() - self.name_bytes as usize..];
+        (Command { name, value: Value { bytes, ..self.fields.value }, ..self.fields }, datagram)
+    }
+}
+
 impl Slot {
     pub(super) fn waiting(&self) -> Option<&Waiting> {
         match &self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Merged | State::Formatted(_) | State::Done { .. } => None,
+            State::Merged | State::Formatted(_) | State::FormattedParts(_) | State::Done { .. } => None,
         }
     }
 
     pub(super) fn waiting_mut(&mut self) -> Option<&mut Waiting> {
         match &mut self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Merged | State::Formatted(_) | State::Done { .. } => None,
+            State::Merged | State::Formatted(_) | State::FormattedParts(_) | State::Done { .. } => None,
         }
     }
 
-    /// Its memory, including that of an expected large reply.
+    /// Its memory outside the queue of slots and the arena, including that of an expected large reply.
     pub(super) fn held_bytes(&self) -> usize {
         let state_bytes = match &self.state {
-            State::Formatted(_) => 0,
+            State::Formatted(_) | State::FormattedParts(_) => 0,
             State::Merged => size_of::<Merged>(),
-            State::Done { reply, .. } => reply.len(),
+            State::Done { reply, .. } => reply.boxed_bytes(),
             State::Waiting(waiting) => {
-                waiting.request.op().map_or(0, OwnedOp::held_bytes)
+                waiting.request.datagram().map_or(0, Kept::boxed_bytes)
                     + waiting
                         .transaction
                         .as_ref()
@@ -109,7 +146,7 @@ impl Slot {
                     + waiting.reserved_bytes()
             }
         };
-        size_of::<Self>() + self.echo.len() + state_bytes
+        self.echo.boxed_bytes() + state_bytes
     }
 }
 
@@ -122,7 +159,7 @@ impl Waiting {
     /// Whether it is a large read that is not sent until its reply has room.
     #[inline]
     pub(super) fn awaits_room(&self) -> bool {
-        self.large_bytes != 0 && self.started.is_none() && self.request.op().is_some()
+        self.large_bytes != 0 && self.started.is_none() && self.request.datagram().is_some()
     }
 
     /// Whether its request changes nothing, so that it can be repeated at any time.
@@ -149,9 +186,9 @@ impl Request {
         matches!(self, Self::Item { access, .. } if access.verb == Verb::Get)
     }
 
-    pub(super) fn op(&self) -> Option<&OwnedOp> {
+    pub(super) fn datagram(&self) -> Option<&Kept> {
         match self {
-            Self::Item { op, .. } => Some(op),
+            Self::Item { encoded, .. } => Some(&encoded.datagram),
             Self::Paused { .. } | Self::Flush(_) => None,
         }
     }

@@ -8,6 +8,7 @@ use super::{
     server_error,
 };
 use crate::replica::tokens::ItemToken;
+use memchr::{memchr, memchr2};
 use smallvec::SmallVec;
 use violet_client::wire::item::{CONFLICT, Command, Expiry, NAME_BYTES_MAX, Verb, number_of};
 use violet_client::{Status, Value};
@@ -54,18 +55,53 @@ pub(super) fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     line.split(|byte| *byte == b' ').filter(|word| !word.is_empty())
 }
 
+/// The fast path of the number parsers: up to nine digits and nothing else.
+#[inline]
+fn short_number(word: &[u8]) -> Option<u32> {
+    let append = |number: u32, byte: &u8| byte.is_ascii_digit().then(|| number * 10 + u32::from(byte - b'0'));
+    if matches!(word.len(), 1..=9) { word.iter().try_fold(0, append) } else { None }
+}
+
+fn unsigned(word: &[u8]) -> Option<u64> {
+    short_number(word).map(u64::from).or_else(|| number_of(word))
+}
+
 pub(super) fn signed(word: &[u8]) -> Option<i64> {
-    std::str::from_utf8(word).ok()?.parse().ok()
+    short_number(word).map(i64::from).or_else(|| std::str::from_utf8(word).ok()?.parse().ok())
+}
+
+/// Whether [`names_of_gets`] may find a name.
+#[inline]
+pub(super) fn may_name_keys(state: State, input: &[u8]) -> bool {
+    matches!(state, State::Keys(_)) || input.starts_with(b"get ")
+}
+
+/// The names in the consecutive `get` commands at the start of the input, each with the offset of its end. It validates nothing.
+pub(super) fn names_of_gets(state: State, input: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
+    let (mut rest, mut is_in_get) = (input, matches!(state, State::Keys(_)));
+    std::iter::from_fn(move || {
+        loop {
+            if !is_in_get {
+                rest = rest.strip_prefix(b"get ")?;
+            }
+            let (start, length) = (input.len() - rest.len(), memchr2(b' ', b'\n', rest)?);
+            let name = rest[..length].strip_suffix(b"\r").unwrap_or(&rest[..length]);
+            (is_in_get, rest) = (rest[length] == b' ', &rest[length + 1..]);
+            if !name.is_empty() {
+                return Some((name, start + name.len()));
+            }
+        }
+    })
 }
 
 /// A client's flags, as the version of a value.
 pub(super) fn flags(word: &[u8]) -> Option<i32> {
-    Some(u32::try_from(number_of(word)?).ok()? as i32)
+    Some(u32::try_from(unsigned(word)?).ok()? as i32)
 }
 
 /// The length of a data block.
 pub(super) fn length(word: &[u8]) -> Option<usize> {
-    i32::try_from(number_of(word)?).ok().map(|bytes| bytes as usize)
+    i32::try_from(unsigned(word)?).ok().map(|bytes| bytes as usize)
 }
 
 pub(super) fn push_number(number: u64, out: &mut Vec<u8>) {
@@ -95,7 +131,7 @@ pub(super) fn parse<'a>(
         _ => {}
     }
     let start = &input[..input.len().min(LINE_BYTES_MAX)];
-    let end = start.iter().position(|byte| *byte == b'\n');
+    let end = memchr(b'\n', start);
     if end.is_none() && start.len() < LINE_BYTES_MAX {
         return Err(input.len() + 1);
     }
@@ -138,7 +174,7 @@ fn next_key(keys: Keys, input: &[u8], from: usize) -> Parsed<'_> {
     let start = from + input[from..].iter().take_while(|byte| **byte == b' ').count();
     let rest = &input[start..input.len().min(start + NAME_BYTES_MAX + 2)];
     let too_long = || Ok(Step { next: State::SkipLine, ..say(BAD_FORMAT, start) });
-    let Some(length) = rest.iter().position(|byte| matches!(byte, b' ' | b'\n')) else {
+    let Some(length) = memchr2(b' ', b'\n', rest) else {
         return match start {
             _ if NAME_BYTES_MAX + 1 < rest.len() => too_long(),
             0 => Err(input.len() + 1),

@@ -11,7 +11,7 @@
 
 use super::Replica;
 use crate::ids::Version;
-use crate::storage::{Expired, Meta, PageId, Record, Written, expiry_of};
+use crate::storage::{Expired, Intent, Meta, PageId, Record, Written, expiry_of};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use violet_client::Key;
 
@@ -224,7 +224,10 @@ impl Replica {
                 work.found += usize::from(deletion != Deletion::Elsewhere);
                 deletion == Deletion::Now
             });
-            self.prefetch(&expired.iter().map(|item| (item.partition, &item.key)).collect::<Vec<_>>());
+            self.prefetch(
+                &expired.iter().map(|item| (item.partition, &item.key)).collect::<Vec<_>>(),
+                Intent::Write,
+            );
             let is_deleted = |item: &Expired| delete(item.partition, &item.key, item.version);
             let deleted = expired.drain(..).filter(is_deleted).count();
             (work.pages, work.deleted) = (work.pages + 1, work.deleted + deleted);

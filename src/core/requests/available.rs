@@ -21,7 +21,7 @@ mod mutation;
 mod peers;
 pub mod read_op;
 pub mod reply_cache;
-mod staging;
+pub(super) mod staging;
 mod waiter;
 
 use crate::cluster::Turn;

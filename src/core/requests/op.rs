@@ -11,7 +11,7 @@ mod owned;
 
 pub use client::{Client, ReplyTo};
 pub(crate) use client::{ReplyRoute, ReplyShape};
-pub(crate) use decode::{Decoded, decode, decode_into, decode_item};
+pub(crate) use decode::{Decoded, decode, decode_into, decode_item, peek_key};
 pub(crate) use extension::{Extension, is_extended};
 pub(crate) use owned::OwnedOp;
 

@@ -79,7 +79,7 @@ pub struct RequestContext {
     pub(crate) rules: Rules,
     pub(super) clients: Clients,
     /// The queueing delay of ordinary clients' datagrams and of flooding clients', which have separate buffers.
-    pub(super) client_queues: [QueueDelay; 2],
+    pub(crate) client_queues: [QueueDelay; 2],
     /// The queueing delay of members' frames, which belong to admitted work and are never shed.
     pub(crate) peer_queue: QueueDelay,
     pub(crate) access: Access,

@@ -35,6 +35,7 @@ use super::{
 use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
 use crate::sorted::CompactSort;
+use crate::storage::Intent;
 use crate::storage::retained::{Marker, RetainedTombstones};
 use crate::sync::{Mutex, MutexGuard};
 use ahash::RandomState;
@@ -253,10 +254,10 @@ impl Engine for Ram {
         self.pool.is_short()
     }
 
-    fn prefetch(&self, keys: &[(u16, &Key)]) {
+    fn prefetch(&self, keys: &[(u16, &Key)], intent: Intent) {
         // A single key has no other misses to overlap with.
         if 1 < keys.len() {
-            self.prefetch_in_stages(keys);
+            self.prefetch_in_stages(keys, intent);
         }
     }
 

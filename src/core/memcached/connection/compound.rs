@@ -61,7 +61,7 @@ impl Connection {
             LocalCommand { key: &access.key, command: &sent, token: token_of(self.pipeline.next_hash()) };
         let Some(mut outcome) = requests.execute_alone(turn, self.pipeline.permission, local, &mut scratch)
         else {
-            self.pipeline.push_command(turn.view, step, access, local);
+            self.pipeline.push_command(step, access, local.command);
             return true;
         };
         if extension.returns_value {

@@ -1,10 +1,10 @@
 //! Formats the replies that wait for an earlier command at once, into one buffer that the driver lends.
 //!
-//! Invariant: a reply is formatted early only if nothing that is still in progress can change it.
+//! Invariant: a reply is formatted early only if nothing that is still in progress can change it, except by omitting it.
 
 use super::Pipeline;
 use crate::memcached::output::{Buffers, OUTPUT_BYTES_MAX};
-use crate::memcached::slot::{Slot, State};
+use crate::memcached::slot::State;
 use crate::memcached::{Outcome, Style};
 use violet_client::Status;
 
@@ -13,7 +13,7 @@ const BACKLOG_BYTES_MAX: usize = 3 * OUTPUT_BYTES_MAX;
 /// The usual length of the reply to a write.
 const STATUS_BYTES: usize = 16;
 
-/// The bytes of all [`State::Formatted`] slots, in their order.
+/// The bytes of all [`State::Formatted`] and [`State::FormattedParts`] slots, in their order.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     bytes: Vec<u8>,
@@ -26,6 +26,11 @@ impl Backlog {
     /// Moves the bytes of the first slot to the output.
     pub(super) fn emit(&mut self, length: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.bytes[self.start..][..length]);
+        self.skip(length);
+    }
+
+    /// Drops the bytes of the first slot.
+    pub(super) fn skip(&mut self, length: usize) {
         self.start += length;
         if self.start == self.bytes.len() {
             self.start = 0;
@@ -42,18 +47,25 @@ impl Pipeline {
     /// Adds a command that has its result to the backlog. Returns whether it could.
     pub(super) fn try_format(&mut self, style: Style, echo: &[u8], outcome: &Outcome<'_>) -> bool {
         // Replies are encrypted in the order in which they leave.
-        let is_final = matches!(outcome.status, Status::Success | Status::NoSuchKey)
-            && self.encryption.is_none()
-            && !self.may_inherit_failure();
+        let is_final =
+            matches!(outcome.status, Status::Success | Status::NoSuchKey) && self.encryption.is_none();
         let start = self.backlog.bytes.len();
         if !is_final || BACKLOG_BYTES_MAX <= start || style == Style::NoReply {
             return false;
         }
+        let may_fail = self.may_inherit_failure();
+        if may_fail && !super::is_part(style) {
+            // The end of the command reports the failure.
+            return false;
+        }
         style.format(echo, outcome, &mut self.backlog.bytes);
         let added = self.backlog.bytes.len() - start;
-        match self.slots.back_mut() {
-            Some(Slot { state: State::Formatted(length), .. }) => *length += added,
-            _ => self.slots.push_back(Slot { style, echo: Box::default(), state: State::Formatted(added) }),
+        match (self.slots.back_mut().map(|slot| &mut slot.state), may_fail) {
+            (Some(State::Formatted(length)), false) | (Some(State::FormattedParts(length)), true) => {
+                *length += added
+            }
+            (_, false) => self.push_slot(style, &[], |_| State::Formatted(added)),
+            (_, true) => self.push_slot(style, &[], |_| State::FormattedParts(added)),
         }
         true
     }

@@ -6,7 +6,7 @@
 //! Invariant: only the first command's large reply may take a pipeline beyond [`KEPT_BYTES_MAX`], and no large read is sent
 //! while the client does not take its output.
 
-use super::Pipeline;
+use super::{KEPT_SLOTS, Pipeline};
 use crate::memcached::BufferAllowance;
 use crate::memcached::output::OUTPUT_BYTES_MAX;
 use crate::memcached::slot::{Slot, Waiting};
@@ -81,20 +81,31 @@ impl Pipeline {
         }
     }
 
-    /// The memory of its buffers.
+    /// Stops the pipeline from reserving memory for commands that it only expects.
+    pub(in crate::memcached) fn forget_expected_length(&mut self) {
+        self.expected_slots = 0;
+        self.arena.forget_expected_length();
+    }
+
+    /// The memory of its buffers. The slots that an idle connection keeps count only while they are in use.
     #[inline]
     pub(in crate::memcached) fn held_bytes(&self) -> usize {
-        self.output.held_bytes() + self.backlog.held_bytes() + self.slot_bytes()
+        let slots = if KEPT_SLOTS < self.slots.capacity() { self.slots.capacity() } else { self.slots.len() };
+        self.output.held_bytes()
+            + self.backlog.held_bytes()
+            + self.arena.held_bytes()
+            + self.slot_bytes(slots)
     }
 
     /// The bytes of its output and commands. Unlike a capacity, they do not depend on the buffers that the driver lends.
     fn used_bytes(&self) -> usize {
-        self.output.filled_bytes() + self.slot_bytes()
+        self.output.filled_bytes() + self.arena.used_bytes() + self.slot_bytes(self.slots.len())
     }
 
+    /// The memory of a queue with this many slots, and of the blocks that they own.
     #[inline]
-    fn slot_bytes(&self) -> usize {
-        self.slots.iter().map(Slot::held_bytes).sum()
+    fn slot_bytes(&self, slots: usize) -> usize {
+        slots * size_of::<Slot>() + self.slots.iter().map(Slot::held_bytes).sum::<usize>()
     }
 }
 

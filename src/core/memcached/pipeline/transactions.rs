@@ -6,12 +6,12 @@ use super::Pipeline;
 use super::memory::large_or_zero;
 use crate::cluster::Turn;
 use crate::memcached::order::Access;
-use crate::memcached::slot::{Request, Slot, Waiting};
+use crate::memcached::slot::{EncodedCommand, Request, Slot, Waiting};
 use crate::memcached::transaction::{Answer, Plan, Transaction};
 use crate::memcached::{Context, Step, Style, Tally};
 use crate::replica::numbers::token_of;
 use crate::requests::Requests;
-use crate::requests::op::{LocalCommand, OwnedOp, ReplyTo};
+use crate::requests::op::LocalCommand;
 use crate::time::Instant;
 use violet_client::Status;
 use violet_client::wire::item::Verb;
@@ -25,7 +25,7 @@ impl Pipeline {
         transaction: Transaction,
     ) {
         let id = self.next_id();
-        self.push_request(step, id, Request::Paused { access, answer: None });
+        self.push_request(step, id, |_| Request::Paused { access, answer: None });
         let waiting = self.waiting_at(self.slots.len() - 1);
         (waiting.transaction, waiting.retry_at) = (Some(Box::new(transaction)), Instant::FAR);
         (self.has_paused, self.may_resume) = (true, true);
@@ -117,12 +117,12 @@ impl Pipeline {
                 })
                 .map(|outcome| Answer::from(&outcome));
             if answer.is_none() {
-                let (id, to) = (self.next_id(), ReplyTo::Connection(self.connection));
-                let op = Box::new(OwnedOp::of_item(turn.view, to, id, access.key, &command));
+                let id = self.next_id();
+                let encoded = EncodedCommand::new(&mut self.arena, id, &command);
                 let large_bytes = if is_read { self.large_bytes } else { 0 };
                 self.has_unsent_reads |= large_bytes != 0;
                 let waiting = self.waiting_at(index);
-                (waiting.id, waiting.request) = (id, Request::Item { access, op });
+                (waiting.id, waiting.request) = (id, Request::Item { access, encoded });
                 (waiting.retry_at, waiting.large_bytes) = (Instant::ZERO, large_bytes);
                 waiting.transaction = Some(transaction);
                 return;

@@ -107,6 +107,12 @@ impl Coordinator {
         }
     }
 
+    /// Starts loading the state from which a write of this partition gets its permit.
+    #[inline]
+    pub(super) fn prefetch_leadership(&self, partition: u16) {
+        self.leaderships.prefetch(partition);
+    }
+
     /// Whether this node may coordinate the partition, or has a record of the request, which may be the only one.
     pub(super) fn accepts(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, partition: u16) -> bool {
         (self.shared.rules.may_coordinate(turn, partition, Candidacy::Holder) && !self.shared.is_stopping())

@@ -161,6 +161,13 @@ impl ReplyCache {
         cache
     }
 
+    /// Starts loading the slot of a mutation's record. It never waits for a lock.
+    pub(super) fn prefetch(&self, request: RequestKey) {
+        if let Some(shard) = self.shards[self.shard_of(request)].try_lock() {
+            shard.table.prefetch(request.short());
+        }
+    }
+
     /// Looks a mutation up and, when it is new, records it as running.
     pub fn begin(&self, now: Instant, request: RequestId, cost: Cost) -> Admission {
         self.upsert(now, request, Progress::Running, Some(cost))

@@ -2,14 +2,31 @@
 //!
 //! Invariant: the operations for one key start in order. Once one is declined, so are the rest.
 
-use crate::cluster::Turn;
+use super::Available;
+use super::coordinator::Coordinator;
+use crate::cluster::{ClusterView, Turn};
+use crate::ids::RequestKey;
 use crate::metrics::Metric;
-use crate::requests::op::Op;
-use crate::requests::shared::{PerRequest, RequestContext};
+use crate::requests::STAGE_REQUESTS;
+use crate::requests::op::{Op, peek_key};
+use crate::requests::shared::PerRequest;
+use crate::storage::Intent;
+use smallvec::SmallVec;
 use violet_client::Key;
 
-/// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
-const STAGE_REQUESTS: usize = 16;
+/// A request that is about to start.
+#[derive(Clone, Copy)]
+pub(crate) struct Upcoming<'a> {
+    pub(crate) partition: u16,
+    pub(crate) key: &'a Key,
+    pub(crate) mutates: bool,
+}
+
+/// Whether this node coordinates the partition's writes while all members are healthy.
+#[inline]
+fn is_first_replica(view: &ClusterView, partition: u16) -> bool {
+    view.replicas_of(partition).first() == Some(&view.me())
+}
 
 /// Whether this node is a replica of the partition.
 #[inline]
@@ -17,7 +34,7 @@ pub(super) fn is_replica(turn: &Turn<'_>, partition: u16) -> bool {
     turn.view.replicas_of(partition).iter().any(|replica| *replica == turn.view.me())
 }
 
-impl RequestContext {
+impl Coordinator {
     /// Offers each operation to `try_start`. Returns a bit for each one that was declined, and must take the single-request path.
     #[inline(always)]
     pub(super) fn start_in_stages(
@@ -27,16 +44,23 @@ impl RequestContext {
         mut try_start: impl FnMut(&mut Turn<'_>, &Op<'_>) -> bool,
     ) -> u64 {
         let (mut declined, mut declined_keys) = (0, PerRequest::<(u16, &Key)>::new());
-        let is_stored_here = |op: &&Op<'_>| {
-            op.client.mutates && turn.view.replicas_of(op.partition).first() == Some(&turn.view.me())
-        };
-        let _reservation = self.replica.journal.reserve_log(|| ops.iter().filter(is_stored_here).count());
+        let is_stored_here = |op: &&Op<'_>| op.client.mutates && is_first_replica(turn.view, op.partition);
+        let shared = &*self.shared;
+        let _reservation = shared.replica.journal.reserve_log(|| ops.iter().filter(is_stored_here).count());
         for (index, op) in ops.iter().enumerate() {
             if index % STAGE_REQUESTS == 0 {
-                self.prefetch_stage(turn, &ops[index..]);
+                let stage = ops[index..].iter().take(STAGE_REQUESTS);
+                self.prefetch(
+                    turn.view,
+                    stage.map(|op| Upcoming {
+                        partition: op.partition,
+                        key: &op.key,
+                        mutates: op.client.mutates,
+                    }),
+                );
             }
             let is_next = declined == 0 || !declined_keys.contains(&(op.partition, &op.key));
-            let may_join = is_next && !self.watch.traces(turn.now, &op.key);
+            let may_join = is_next && !shared.watch.traces(turn.now, &op.key);
             if !may_join || !try_start(turn, op) {
                 turn.outbox.count_many(Metric::UngroupedKey, u64::from(!may_join && op.client.mutates));
                 declined |= 1 << index;
@@ -46,11 +70,39 @@ impl RequestContext {
         declined
     }
 
-    fn prefetch_stage(&self, turn: &Turn<'_>, ops: &[Op<'_>]) {
-        let local = ops.iter().take(STAGE_REQUESTS).filter(|op| is_replica(turn, op.partition));
-        let mut keys = PerRequest::new();
-        keys.extend(local.map(|op| (op.partition, &op.key)));
-        self.replica.prefetch(&keys);
+    /// Starts loading what this node will touch for one stage of requests. That excludes a write that it forwards, which returns
+    /// much later in a frame that has its own prefetch.
+    #[inline]
+    pub(crate) fn prefetch<'a>(&self, view: &ClusterView, requests: impl Iterator<Item = Upcoming<'a>>) {
+        let (mut keys, mut intent) = (SmallVec::<[_; STAGE_REQUESTS]>::new(), Intent::Read);
+        for Upcoming { partition, key, mutates } in requests {
+            if mutates && is_first_replica(view, partition) {
+                self.prefetch_leadership(partition);
+                intent = Intent::Write;
+            } else if mutates || !view.replicas_of(partition).contains(&view.me()) {
+                continue;
+            }
+            keys.push((partition, key));
+        }
+        self.shared.replica.prefetch(&keys, intent);
+    }
+}
+
+impl Available {
+    /// Prefetches one stage of single requests that were received together. They still run one by one.
+    pub(crate) fn prefetch_datagrams(&self, view: &ClusterView, datagrams: &[&[u8]]) {
+        let mut peeked = SmallVec::<[_; STAGE_REQUESTS]>::new();
+        for datagram in datagrams {
+            let Some((key, mutates)) = peek_key(datagram) else { continue };
+            let partition = view.partition_of(key.as_bytes());
+            if mutates && is_first_replica(view, partition) {
+                self.reply_cache().prefetch(RequestKey::of(datagram));
+            }
+            peeked.push((partition, key, mutates));
+        }
+        let requests =
+            peeked.iter().map(|&(partition, ref key, mutates)| Upcoming { partition, key, mutates });
+        self.coordinator().prefetch(view, requests);
     }
 }
 

@@ -1,12 +1,13 @@
 //! The commands of a memcached connection, which its parser has decoded.
 
 use super::Requests;
-use crate::cluster::Turn;
 use crate::cluster::link::Demand;
 use crate::cluster::link::retry::PROCESSING_TIME;
+use crate::cluster::{ClusterView, Turn};
 use crate::config::BatchExecution;
 use crate::metrics::Metric;
 use crate::requests::access::Permission;
+use crate::requests::available::staging::Upcoming;
 use crate::requests::op::{LocalCommand, Op, ReplyTo, metric_of};
 use crate::requests::shared::items::Outcome;
 use crate::requests::shared::queue_delay::TARGET;
@@ -46,6 +47,36 @@ impl Requests {
         let timeouts =
             turn.view.other_replicas(op.partition).map(|to| turn.view.member(to).peer.flow.timeout(bytes));
         2 * (timeouts.max().unwrap_or_default() + self.shared.local_delay(turn).min(TARGET))
+    }
+
+    /// A [network time](Self::network_time) that covers any small operation, if every link is near, prompt and unloaded. No
+    /// first try then needs a [delay](Self::delay_of).
+    pub(crate) fn idle_lan_time(&self, turn: &Turn<'_>) -> Option<Duration> {
+        let mut longest = Duration::ZERO;
+        for (index, member) in (0..).zip(turn.view.members()) {
+            let flow = &member.peer.flow;
+            if index != turn.view.me() && !member.has_left() {
+                if flow.is_far() || flow.is_loaded() {
+                    return None;
+                }
+                longest = longest.max(flow.timeout(0));
+            }
+        }
+        // One slow member must not postpone the retries to all others.
+        (longest <= PROCESSING_TIME / 2 && !self.shared.peer_queue.is_standing(turn.now))
+            .then(|| 2 * (longest + self.shared.local_delay(turn).min(TARGET)))
+    }
+
+    /// Prefetches the keys of reads that [`Self::execute_alone`] is about to get.
+    pub(crate) fn prefetch_reads(&self, view: &ClusterView, keys: &[Key]) {
+        if let Some(available) = self.protocol.available() {
+            let reads = keys.iter().map(|key| Upcoming {
+                partition: view.partition_of(key.as_bytes()),
+                key,
+                mutates: false,
+            });
+            available.coordinator().prefetch(view, reads);
+        }
     }
 
     /// How long to delay an operation that has waited from `since`, if at all. A connection can wait where the protocol

@@ -4,8 +4,9 @@ use super::{Action, Client, Op, ReplyRoute, ReplyShape, ReplyTo, is_extended};
 use crate::cluster::ClusterView;
 use crate::metrics::Metric;
 use violet_client::wire::item::{self, Command};
-use violet_client::wire::{self, Accept, DropReason, Rejected};
-use violet_client::{Format, Key, Operation, Status};
+use violet_client::wire::protobuf::Envelope;
+use violet_client::wire::{self, Accept, DropReason, KEY_BYTES_MAX, MESSAGE_ID_BYTES, Rejected};
+use violet_client::{Format, Key, MessageId, Operation, Status};
 
 /// What a datagram asks for.
 #[derive(Debug)]
@@ -89,18 +90,72 @@ pub(crate) fn decode_item(format: Format, datagram: &[u8]) -> Result<(Key, Comma
     Command::decode(format, datagram)
 }
 
+/// The key of a datagram that looks like a PUT, GET or REMOVE, and whether it mutates. It verifies nothing, so the result is
+/// good only for prefetching.
+#[inline]
+pub(crate) fn peek_key(datagram: &[u8]) -> Option<(Key, bool)> {
+    let (command, key) = match datagram {
+        // Protobuf libraries write the fields in order: the ID of 16 bytes, and in the payload the command and the key.
+        [0x0a, 16, ..] => match Envelope::parse(datagram)?.payload {
+            [0x08, command, 0x12, bytes, rest @ ..] => (*command, rest.get(..usize::from(*bytes))?),
+            _ => return None,
+        },
+        _ => {
+            let (command, rest) = datagram.get(MESSAGE_ID_BYTES..)?.split_first()?;
+            (*command, rest.get(..KEY_BYTES_MAX)?)
+        }
+    };
+    match command {
+        1 | 3 => Some((Key::parse(key).ok()?, true)),
+        2 => Some((Key::parse(key).ok()?, false)),
+        _ => None,
+    }
+}
+
 impl<'a> Op<'a> {
+    /// The command of a client in this process. `datagram` is its request in the raw format.
     #[inline(always)]
-    pub(super) fn new(
+    pub(crate) fn of_local_item(
         view: &ClusterView,
-        client: Client,
+        to: ReplyTo,
+        id: MessageId,
         key: &Key,
-        action: Action<'a>,
+        command: Command<'a>,
         datagram: &'a [u8],
     ) -> Self {
+        let client = Client::new(ReplyRoute::proxied(to), Format::Raw, id);
+        Self::new(view, client, key, Action::Item(command), datagram)
+    }
+
+    #[inline(always)]
+    fn new(view: &ClusterView, client: Client, key: &Key, action: Action<'a>, datagram: &'a [u8]) -> Self {
         let partition = view.partition_of(key.as_bytes());
         let shape = if matches!(action, Action::Item(_)) { ReplyShape::Item } else { ReplyShape::Plain };
         let client = Client { shape, mutates: action.change().is_some(), ..client };
         Self { client, key: *key, partition, action, datagram }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use violet_client::{Request, Value};
+
+    #[test]
+    fn a_peek_finds_the_key_in_both_formats_and_survives_truncation() {
+        let (key, value) = (Key::parse(&[7; 32]).unwrap(), Value { bytes: &[1; 200], version: 0 });
+        for format in [Format::Raw, Format::Protobuf] {
+            for (operation, expected) in [
+                (Operation::Put { key, value }, Some((key, true))),
+                (Operation::Get { key }, Some((key, false))),
+                (Operation::Remove { key }, Some((key, true))),
+                (Operation::Locate { key }, None),
+            ] {
+                let mut datagram = Vec::new();
+                wire::encode_request(&Request { format, id: MessageId([9; 16]), operation }, &mut datagram);
+                assert_eq!(peek_key(&datagram), expected);
+                (0..49).for_each(|bytes| assert_eq!(peek_key(&datagram[..bytes]), None));
+            }
+        }
     }
 }

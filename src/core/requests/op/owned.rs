@@ -1,13 +1,10 @@
 //! An operation that outlives its receive buffer. It keeps the positions of its fields, so it is not decoded again.
 
-use super::{Action, Client, Op, ReplyRoute, ReplyTo};
+use super::{Action, Client, Op, ReplyTo};
 use crate::cluster::ClusterView;
 use std::ops::Range;
 use violet_client::wire::item::Command;
 use violet_client::{Format, Key, MessageId, Value};
-
-/// Room for the fixed fields of an encoded item command.
-const ITEM_HEAD_BYTES_MAX: usize = 128;
 
 /// An [`Op`] that owns its datagram.
 #[derive(Clone, Debug)]
@@ -44,14 +41,12 @@ impl OwnedOp {
         key: Key,
         command: &Command<'_>,
     ) -> Self {
-        let mut datagram =
-            Vec::with_capacity(ITEM_HEAD_BYTES_MAX + command.name.len() + command.value.bytes.len());
+        let mut datagram = Vec::with_capacity(command.raw_bytes());
         command.encode(Format::Raw, id, &mut datagram);
         // The raw format ends with the name and the value.
         let value = datagram.len() - command.value.bytes.len()..datagram.len();
         let qualifier = value.start - command.name.len()..value.start;
-        let client = Client::new(ReplyRoute::proxied(to), Format::Raw, id);
-        let fields = with_bytes(&Op::new(view, client, &key, Action::Item(*command), &[]), &[], &[], &[]);
+        let fields = with_bytes(&Op::of_local_item(view, to, id, &key, *command, &[]), &[], &[], &[]);
         Self { fields, datagram, qualifier, value }
     }
 
@@ -63,16 +58,6 @@ impl OwnedOp {
 
     pub(crate) fn client(&self) -> &Client {
         &self.fields.client
-    }
-
-    /// The length of its datagram.
-    pub(crate) fn datagram_bytes(&self) -> usize {
-        self.datagram.len()
-    }
-
-    /// The memory that the operation takes, including its datagram buffer.
-    pub(crate) fn held_bytes(&self) -> usize {
-        size_of::<Self>() + self.datagram.capacity()
     }
 }
 
@@ -114,7 +99,7 @@ fn range_in(datagram: &[u8], field: &[u8]) -> Range<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Decoded, decode};
+    use super::super::{Decoded, ReplyRoute, decode};
     use super::*;
     use crate::cluster::layout::{Layout, Layouts};
     use crate::cluster::{Member, MemberState};

@@ -46,11 +46,11 @@ impl Partition {
         self.digest.as_deref().copied().unwrap_or_default()
     }
 
-    /// Prefetches a key's index bucket and digest leaf.
+    /// Prefetches a key's index bucket, and its digest leaf if it will be written.
     #[inline]
-    pub(super) fn prefetch(&self, hash: u32, key: &Key) {
+    pub(super) fn prefetch(&self, hash: u32, written: Option<&Key>) {
         self.index.prefetch(hash);
-        if let Some(digest) = &self.digest {
+        if let Some((key, digest)) = written.zip(self.digest.as_ref()) {
             prefetch(&digest.leaves()[leaf_of(key)]);
         }
     }

@@ -1,10 +1,10 @@
 //! Staged prefetch for a batch of keys.
 //!
-//! A lookup is a chain of dependent cache misses: partition, index bucket, record. Each stage starts one of them for
+//! A lookup is a chain of dependent cache misses: partition, index bucket, record, pieces of a long value. Each stage starts one of them for
 //! all keys, so the misses overlap. A stage locks each shard once, and skips a busy one.
 
 use super::{Place, Ram, SHARDS_MAX, Shard};
-use crate::storage::PREFETCH_KEYS_MAX;
+use crate::storage::{Intent, PREFETCH_KEYS_MAX};
 use violet_client::Key;
 
 /// A shard's number, and a bit mask of the batch positions whose keys belong to that shard.
@@ -13,7 +13,7 @@ type Group = (usize, u64);
 const _: () = assert!(PREFETCH_KEYS_MAX <= u64::BITS as usize);
 
 impl Ram {
-    pub(super) fn prefetch_in_stages(&self, keys: &[(u16, &Key)]) {
+    pub(super) fn prefetch_in_stages(&self, keys: &[(u16, &Key)], intent: Intent) {
         const NONE: u8 = u8::MAX;
         let mut group_of = [NONE; SHARDS_MAX];
         let (mut groups, mut count) = ([Group::default(); PREFETCH_KEYS_MAX], 0);
@@ -30,9 +30,20 @@ impl Ram {
         self.stage(groups, |shard, at| {
             places[at] = self.locate(keys[at].0, keys[at].1).1;
             shard.prefetch_partition(places[at]);
+            if intent == Intent::Write {
+                shard.prefetch_checksum(places[at].slot);
+            }
         });
-        self.stage(groups, |shard, at| shard.prefetch_bucket(places[at], keys[at].1));
-        self.stage(groups, |shard, at| shard.prefetch_record(places[at]));
+        let written = |at: usize| (intent == Intent::Write).then_some(keys[at].1);
+        self.stage(groups, |shard, at| shard.prefetch_bucket(places[at], written(at)));
+        let mut has_pieces = None;
+        self.stage(groups, |shard, at| {
+            shard.prefetch_record(places[at]);
+            has_pieces.get_or_insert_with(|| shard.has_pieces());
+        });
+        if has_pieces == Some(true) {
+            self.stage(groups, |shard, at| shard.prefetch_pieces(places[at]));
+        }
     }
 
     #[inline(always)]

@@ -36,7 +36,7 @@ impl Ram {
                 assert_eq!(self.shard_number(logged.partition), number, "all entries are of one shard");
                 if let Entry::Record { key, .. } | Entry::Gone { key } = entry {
                     *place = self.locate(logged.partition, key).1;
-                    shard.prefetch_bucket(*place, key);
+                    shard.prefetch_bucket(*place, Some(key));
                 } else {
                     place.slot = self.place(logged.partition).1;
                 }

@@ -31,8 +31,8 @@ use violet_client::Key;
 
 /// The most tombstone index entries that one sweep of one shard examines.
 pub(super) const SWEEP_MAX: usize = 256;
-/// Cache lines of a record to prefetch: enough for the longest key with a value of about 100 bytes.
-const PREFETCHED_LINES: usize = 3;
+/// Cache lines of a record to prefetch: enough for an item with the longest key and a value of about 100 bytes.
+const PREFETCHED_LINES: usize = 4;
 
 /// A shard. Dropping it returns its index memory to the budget.
 #[derive(Debug)]
@@ -164,20 +164,31 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn prefetch_bucket(&self, place: Place, key: &Key) {
+    pub(super) fn prefetch_bucket(&self, place: Place, written: Option<&Key>) {
         if let Some(partition) = self.partitions.get(place.slot) {
-            partition.prefetch(place.hash, key);
+            partition.prefetch(place.hash, written);
         }
     }
 
-    /// Prefetches the first record with a matching tag, which is nearly always the right one.
+    /// The first record with a matching tag, which is nearly always the right one.
+    #[inline]
+    fn likely_record(&self, place: Place) -> Option<u32> {
+        Some(self.partitions.get(place.slot)?.index.find(place.hash, |_| true)?.1)
+    }
+
     #[inline]
     pub(super) fn prefetch_record(&self, place: Place) {
-        if let Some(partition) = self.partitions.get(place.slot)
-            && let Some((_, head)) = partition.index.find(place.hash, |_| true)
-        {
-            self.slabs.prefetch(head, PREFETCHED_LINES);
-        }
+        self.likely_record(place).into_iter().for_each(|head| self.slabs.prefetch(head, PREFETCHED_LINES));
+    }
+
+    /// Whether any value is too long for the head of its record.
+    pub(super) fn has_pieces(&self) -> bool {
+        self.slabs.has_pieces()
+    }
+
+    /// Prefetches the rest of a record whose header is cached.
+    pub(super) fn prefetch_pieces(&self, place: Place) {
+        self.likely_record(place).into_iter().for_each(|head| self.slabs.prefetch_pieces(head));
     }
 
     /// Reads the record at `head`, copying its value into `bytes`. The value must be in memory.

@@ -24,6 +24,8 @@ const HEAD_CLASSES: usize = (HEAD_BYTES_MAX - HEAD_BYTES_MIN) / UNIT_BYTES + 1;
 const CLASSES: usize = HEAD_CLASSES + (PAGE_BYTES / PIECE_BYTES_MIN).ilog2() as usize + 1;
 const PAGE_UNITS: u32 = (PAGE_BYTES / UNIT_BYTES) as u32;
 const CACHE_LINE_BYTES: usize = 64;
+/// The hardware prefetcher takes over in a longer piece.
+const PREFETCHED_PIECE_BYTES_MAX: usize = 512;
 
 /// The most memory that a shard holds beyond the cost of its records.
 pub(super) const SLACK_BYTES: usize = (CLASSES + SPARE_PAGES_MAX) * PAGE_BYTES;
@@ -108,6 +110,22 @@ impl Slabs {
     pub(super) fn prefetch(&self, head: u32, lines: usize) {
         let start = self.cell(head).as_ptr();
         (0..lines).for_each(|line| prefetch(start.wrapping_add(line * CACHE_LINE_BYTES)));
+    }
+
+    pub(super) fn has_pieces(&self) -> bool {
+        self.classes[HEAD_CLASSES..].iter().any(|slab| !slab.pages.is_empty())
+    }
+
+    /// Prefetches the start of each piece of a record's value.
+    pub(super) fn prefetch_pieces(&self, head: u32) {
+        let header = self.header(head);
+        if !header.has_pieces() || header.is_large() {
+            return;
+        }
+        for (index, &bytes) in header.shape().pieces().iter().enumerate() {
+            let bytes = usize::from(bytes).min(PREFETCHED_PIECE_BYTES_MAX);
+            self.prefetch(self.link(head, link_at(&header, index)), bytes.div_ceil(CACHE_LINE_BYTES));
+        }
     }
 
     /// Appends a record's value.

@@ -16,7 +16,7 @@ use super::*;
 use crate::storage::chunks::{CHUNK_BYTES, Chunks};
 use crate::storage::digest::{ALL_LEAVES, leaf_of};
 use crate::storage::siblings::{CausalContext, Dot, Siblings};
-use crate::storage::{Budget, Existing};
+use crate::storage::{Budget, Existing, Intent};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use violet_client::Value;
@@ -317,7 +317,7 @@ fn prefetch_accepts_absent_keys_long_batches_and_locked_shards() {
     let (before, key) = (engine.usage(), key(1));
     let keys: Vec<_> = [u16::MAX].into_iter().chain(0..100).map(|partition| (partition, &key)).collect();
     let locked = engine.shards[0].lock();
-    (0..keys.len()).for_each(|count| engine.prefetch(&keys[..count]));
+    (0..keys.len()).for_each(|count| engine.prefetch(&keys[..count], Intent::Write));
     drop(locked);
     assert_eq!(engine.usage(), before);
 }

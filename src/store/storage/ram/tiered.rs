@@ -18,8 +18,8 @@ use crate::storage::digest::Digest;
 use crate::storage::retained::RetainedTombstones;
 use crate::storage::running_checksum::{Arrivals, Checkpoint, RunningChecksum};
 use crate::storage::{
-    Budget, Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition,
-    Record, Scan, Tombstone, Usage, Visitor, Written,
+    Budget, Change, ColdValue, Cursor, Engine, Expired, Intent, Logged, Meta, PageId, PartitionSize,
+    Precondition, Record, Scan, Tombstone, Usage, Visitor, Written,
 };
 use crate::sync::Mutex;
 use std::ops::Range;
@@ -286,8 +286,8 @@ impl Engine for Tiered {
         Some(self)
     }
 
-    fn prefetch(&self, keys: &[(u16, &Key)]) {
-        self.ram.prefetch(keys);
+    fn prefetch(&self, keys: &[(u16, &Key)], intent: Intent) {
+        self.ram.prefetch(keys, intent);
     }
 
     fn meta(&self, partition: u16, key: &Key) -> Option<Meta> {

@@ -56,7 +56,7 @@ impl Coordinator {
         let Some(waited) = self.receive(turn, ops.len() as u64, waited_ms, sender.late_by) else { return };
         let may_group = shared.settings.batch_execution == BatchExecution::Grouped;
         let mut grouping = Grouping::new(self, turn, ops.len(), waited, 1, Replies::default());
-        let declined = shared.start_in_stages(turn, &ops, |turn, op| {
+        let declined = self.start_in_stages(turn, &ops, |turn, op| {
             may_group
                 && op.action.change().is_some_and(|change| {
                     grouping.try_add(turn, op, &change).map_err(|reason| turn.outbox.count(reason)).is_ok()

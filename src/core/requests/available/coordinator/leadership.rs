@@ -2,6 +2,7 @@
 //!
 //! Invariant: once [`Leaderships::release`] has reported a partition as drained, no write has or gets a permit for it.
 
+use crate::storage::cache_lines::prefetch_all;
 use crate::time::Instant;
 use crossbeam_utils::atomic::AtomicCell;
 use std::sync::Arc;
@@ -50,6 +51,11 @@ impl Leaderships {
         // Either this thread sees a concurrent release, or that one sees the permit.
         fence(Ordering::SeqCst);
         permit.0.is_held.load(Ordering::Acquire).then_some(permit)
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self, partition: u16) {
+        prefetch_all::<Leadership>(&self.0[usize::from(partition)].0);
     }
 
     pub(super) fn has(&self, partition: u16) -> bool {

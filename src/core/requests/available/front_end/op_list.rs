@@ -49,7 +49,7 @@ impl FrontEnd {
         let mut reads = ReadGrouping::new(self, ops.len(), turn.now - waited);
         let (mut forwards, mut value, has_items) =
             (Scatter::default(), turn.outbox.lend(), shared.has_items());
-        let declined = shared.start_in_stages(turn, ops, |turn, op| match &op.action.change() {
+        let declined = self.coordinator.start_in_stages(turn, ops, |turn, op| match &op.action.change() {
             _ if !has_items && matches!(op.action, Action::Item(_)) => false,
             None => self.try_read(turn, op, ops, &mut value, &mut reads, writes.replies()),
             Some(change) => match writes.try_add(turn, op, change) {

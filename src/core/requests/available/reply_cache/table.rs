@@ -8,6 +8,7 @@
 //! record wraps, and at least one slot is empty.
 
 use crate::requests::shared::progress::{Progress, STATE_BITS, STATE_MASK, decode, encode};
+use crate::storage::cache_lines::prefetch_all;
 
 /// A record lives for this many whole epochs after the one in which it was created.
 pub(super) const EPOCHS_PER_WINDOW: u64 = 16;
@@ -53,6 +54,11 @@ impl Table {
             self.epochs_since_purge() + EPOCHS_PER_WINDOW <= EPOCH_MASK,
             "a purge runs before any record's epoch wraps"
         );
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self, hash: u64) {
+        self.slots.get(self.home(hash)).into_iter().for_each(prefetch_all);
     }
 
     /// The slot that has this hash, or else the empty slot where it belongs, and the state of a live record there.

@@ -6,6 +6,7 @@
 use super::{Found, Shard};
 use crate::ids::Version;
 use crate::log::Entry;
+use crate::storage::cache_lines::prefetch;
 use crate::storage::digest::hash_of;
 use crate::storage::ram::Place;
 use crate::storage::ram::layout::Header;
@@ -55,6 +56,11 @@ impl Shard {
                 &Entry::LateValue { partition, closed: closed.0, after: after.0 },
             );
         }
+    }
+
+    #[inline]
+    pub(in crate::storage::ram) fn prefetch_checksum(&self, slot: usize) {
+        self.intake.checksums.get(slot).into_iter().for_each(|checksum| prefetch(checksum));
     }
 
     /// Adds a value to the running checksum of its partition.

@@ -30,7 +30,7 @@ impl Shard {
             }
         }
         self.slabs.oldest.set(page, oldest);
-        victims.iter().for_each(|(place, head)| self.prefetch_bucket(*place, &self.slabs.key(*head)));
+        victims.iter().for_each(|(place, head)| self.prefetch_bucket(*place, Some(&self.slabs.key(*head))));
         for head in self.slabs.next_to_move(page, victims.len()) {
             let place = self.place_of(head);
             self.partitions[place.slot].index.prefetch(place.hash);

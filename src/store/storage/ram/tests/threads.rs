@@ -3,6 +3,7 @@
 use super::log::{restored, write_all};
 use super::*;
 use crate::simulated::disk::Disk;
+use crate::storage::Intent;
 use crate::time::Instant;
 use violet_link::Rng;
 
@@ -14,7 +15,7 @@ fn stress(engine: &Ram, keys: u64, length_max: u64, mut background: impl FnMut()
         for step in 0..10_000 {
             let (number, time) = (rng.below(keys) as u32, 4 * step + seed);
             let (partition, key) = (partition_of(number), key(number));
-            engine.prefetch(&[(partition, &key), (0, &key)]);
+            engine.prefetch(&[(partition, &key), (0, &key)], Intent::Write);
             match rng.below(1_000) {
                 _ if (step, seed) == (7_000, 0) => engine.wipe(),
                 0 => engine.forget_partition(partition),
