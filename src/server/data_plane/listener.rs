@@ -117,6 +117,11 @@ impl<P: DataPlane> Listener<P> {
         if self.yielding.as_mut().is_some_and(Yielding::take_due) {
             std::thread::yield_now();
             self.now = self.runner.clock.now();
+            // Datagrams have nearly always arrived meanwhile, so the listener receives without a timer or a poll.
+            if !self.has_tcp() {
+                self.ingress.assume_ready();
+                return Ok(());
+            }
         }
         let now = self.now;
         let deadline = || self.tick_moment().min(self.port_deadline());
