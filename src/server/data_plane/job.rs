@@ -15,11 +15,13 @@ use crate::net::transport::Sender;
 use crate::node::Node;
 use crate::outbox::Send;
 use crate::outbox::{Bundling, Datagram, Destination, Outbox};
+use crate::requests::STAGE_REQUESTS;
 use crate::system::clock::Clock;
 use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
 use crossbeam_utils::sync::Unparker;
 use mio::Waker;
+use smallvec::SmallVec;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
@@ -30,6 +32,8 @@ const OUTBOX_SENDS_MAX: usize = 256;
 pub(crate) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
 /// Replaces [`OUTBOX_BYTES_MAX`] if there are several workers, whose outboxes must fit the memory reserved per worker.
 pub(crate) const WORKER_OUTBOX_BYTES_MAX: usize = 48 * 1024;
+/// Fewer datagrams have too few cache misses for a prefetch to pay.
+const PREFETCHED_MIN: usize = 8;
 /// Deadlines are kept to about a millisecond: the poll cannot do better.
 pub(crate) const DEADLINE_SLACK: Duration = Duration::from_millis(1);
 /// Workers stop fetching input when the listener has stalled for this long, because writes of other members may be waiting for it.
@@ -41,12 +45,18 @@ const LAST_WRITES_MAX: Duration = Duration::from_secs(1);
 pub(crate) trait DataPlane: std::marker::Send + Sync + 'static {
     /// Handles one datagram to completion.
     fn handle(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox);
+    /// Starts loading what these datagrams of clients will need.
+    fn prefetch(&self, _datagrams: &[&[u8]]) {}
     /// Runs the timers that are due.
     fn tick(&self, now: Instant, outbox: &mut Outbox);
     /// When `tick` should be called next, at the latest.
     fn next_deadline(&self) -> Instant;
     /// Whether the reply cache is so full that its remaining room is kept for clients that do not flood.
     fn has_room_for_few(&self) -> bool {
+        false
+    }
+    /// Whether the node sheds requests because they wait in a standing queue.
+    fn has_standing_queue(&self, _clock: &Clock) -> bool {
         false
     }
     /// Two log offsets: the end of all changes so far, and the end of those that would survive the process's exit.
@@ -63,6 +73,9 @@ impl DataPlane for Node {
     fn handle(&self, now: Instant, datagram: &Datagram<'_>, outbox: &mut Outbox) {
         Self::handle(self, now, datagram, outbox);
     }
+    fn prefetch(&self, datagrams: &[&[u8]]) {
+        Self::prefetch(self, datagrams);
+    }
     fn tick(&self, now: Instant, outbox: &mut Outbox) {
         Self::tick(self, now, outbox);
     }
@@ -71,6 +84,9 @@ impl DataPlane for Node {
     }
     fn has_room_for_few(&self) -> bool {
         self.protocol().is_reply_cache_nearly_full()
+    }
+    fn has_standing_queue(&self, clock: &Clock) -> bool {
+        Self::has_standing_queue(self, || clock.now())
     }
     fn log_offsets(&self) -> (u64, u64) {
         self.replica().journal.log_offsets()
@@ -243,7 +259,13 @@ impl Runner {
     pub(crate) fn run_batch(&mut self, plane: &impl DataPlane, batch: &Batch, bundling: Bundling) {
         self.outbox.set_bundling(bundling);
         self.outbox.set_serves_flooders(batch.is_of_flooders);
-        for datagram in batch.datagrams() {
+        for (index, datagram) in batch.datagrams().enumerate() {
+            if index % STAGE_REQUESTS == 0
+                && index + PREFETCHED_MIN <= batch.len()
+                && !crate::is_peer(datagram.bytes)
+            {
+                prefetch_stage(plane, batch, index);
+            }
             self.run_one(plane, &datagram);
             self.flush_if_full();
         }
@@ -374,6 +396,13 @@ impl Runner {
         stderr::finish();
         std::process::exit(0);
     }
+}
+
+/// Prefetches for the next datagrams of a batch.
+#[inline(never)]
+fn prefetch_stage(plane: &impl DataPlane, batch: &Batch, first: usize) {
+    let stage = batch.datagrams().skip(first).take(STAGE_REQUESTS).map(|datagram| datagram.bytes);
+    plane.prefetch(&stage.collect::<SmallVec<[_; STAGE_REQUESTS]>>());
 }
 
 #[inline]

@@ -122,7 +122,7 @@ impl Floods {
         self.is_any() || self.is_overloaded(now) || self.is_probing(now)
     }
 
-    /// The common buffer overflows, or is about to.
+    /// The common buffer overflows or is about to, or its requests wait in a standing queue.
     pub(crate) fn on_overflow(&mut self, now: Instant) {
         self.on_overload(now);
         self.has_backlog = true;
