@@ -1,7 +1,7 @@
 //! What a request costs all nodes together: items, memcached, strict mode, backups, sync and values on disk.
 //!
-//! A round sends one request for each of 16 keys to their coordinator. Every reply is checked, and so is the stored value
-//! after the last round.
+//! A round sends one request for each of 16 keys to their coordinator. A pipeline of unrouted keys has 64, of any
+//! coordinator. Every reply is checked, and so is the stored value after the last round.
 
 use violet_base::metrics::Metric;
 use violet_client::wire::batch::{self, Batch};
@@ -15,6 +15,7 @@ use crate::paths::id_of;
 use Workload::*;
 
 const KEYS: usize = 16;
+const UNROUTED_KEYS: usize = 64;
 /// Rounds that let buffers and tables grow, and rounds that are counted.
 const WARM_UP_ROUNDS: usize = 8;
 const ROUNDS: usize = 6;
@@ -37,9 +38,10 @@ const ITEMS: &[Workload] = &[
     MemcachedGet,
     MemcachedIncrement,
 ];
-const MODES: [Mode; 7] = [
+const MODES: [Mode; 8] = [
     Mode { name: "items, 1 node", nodes: 1, settings: "format=2", workloads: ITEMS },
     Mode { name: "items, 3 nodes", nodes: 3, settings: "format=2", workloads: ITEMS },
+    Mode { name: "unrouted, 6 nodes", nodes: 6, settings: "format=2", workloads: &[PipelinedSet, MultiGet] },
     Mode {
         name: "strict, 3 nodes",
         nodes: 3,
@@ -86,9 +88,16 @@ enum Workload {
     MemcachedSet,
     MemcachedGet,
     MemcachedIncrement,
+    PipelinedSet,
+    /// Reads what [`PipelinedSet`] stored, so it must follow that.
+    MultiGet,
 }
 
 impl Workload {
+    fn keys(self) -> usize {
+        if matches!(self, PipelinedSet | MultiGet) { UNROUTED_KEYS } else { KEYS }
+    }
+
     fn name(self) -> &'static str {
         match self {
             Put => "PUT",
@@ -103,6 +112,8 @@ impl Workload {
             MemcachedSet => "memcached set",
             MemcachedGet => "memcached get",
             MemcachedIncrement => "memcached incr",
+            PipelinedSet => "pipelined memcached set",
+            MultiGet => "key of a memcached multi-get",
         }
     }
 }
@@ -119,7 +130,7 @@ pub fn run(wanted: Wanted<'_>) {
             let row = Some((wanted, name.clone()));
             (0..WARM_UP_ROUNDS).for_each(|_| client.round(workload, &None));
             (0..ROUNDS).for_each(|_| client.round(workload, &row));
-            wanted.report(&name, ROUNDS * KEYS);
+            wanted.report(&name, ROUNDS * workload.keys());
             client.get(&None);
         }
     }
@@ -195,6 +206,15 @@ impl Client {
             MemcachedIncrement => {
                 let count = self.next_count();
                 self.memcached("incr KEY 1\r\n", &format!("{count}\r\n"), row);
+            }
+            PipelinedSet => {
+                let sets = for_unrouted_keys(&format!("set KEY 0 0 {VALUE_BYTES}\r\n{}\r\n", self.value));
+                assert_eq!(self.driver.send_commands(sets, row), for_unrouted_keys("STORED\r\n"));
+            }
+            MultiGet => {
+                let values = for_unrouted_keys(&format!("VALUE KEY 0 {VALUE_BYTES}\r\n{}\r\n", self.value));
+                let get = format!("get{}\r\n", for_unrouted_keys(" KEY"));
+                assert_eq!(self.driver.send_commands(get, row), values + "END\r\n");
             }
         }
     }
@@ -300,6 +320,11 @@ impl Client {
         let replies = self.driver.send_datagrams(requests.clone(), row);
         successful_values(&requests, &replies)
     }
+}
+
+/// Repeats `text` with each unrouted key in place of `KEY`.
+fn for_unrouted_keys(text: &str) -> String {
+    (0..UNROUTED_KEYS).map(|number| text.replace("KEY", &format!("{number:u>32}"))).collect()
 }
 
 /// Checks that each request has succeeded, and returns the values of the replies in the order of the requests.

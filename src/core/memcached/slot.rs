@@ -52,6 +52,7 @@ pub(super) struct Waiting {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per command")]
 pub(super) enum State {
     Waiting(Waiting),
     /// The command was merged into an earlier slot's request.
