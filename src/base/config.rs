@@ -261,7 +261,7 @@ settings! {
     job_batches "job-batches": OrAuto, "batches", "auto", range(2, 4_096),
         "Capacity of the job channel. auto is four per worker and at least 8, as far as there are job buffers. When it is \
          half full, the listener also processes batches, unless inline-batch is 0. Numbers above 8 reserve up to \
-         1/64 of memory-mib.";
+         1/64 of memory-mib. With inline-batch=0, auto is up to 256, and reserves up to 1/16 of it.";
     inline_batch "inline-batch": OrAuto, "datagrams", "auto", range(0, 256),
         "Most datagrams of one receive call that the listener processes itself while the workers are idle; \
          16 batched operations count as one datagram. auto is 16; with one worker, any number unless more are \

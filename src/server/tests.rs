@@ -18,7 +18,7 @@ use crate::net::sockets::{OpenError, Plan, Sockets};
 use crate::net::transport::{Means, Receiver, Sender};
 use crate::outbox::{Datagram, Lane, Outbox};
 use std::net::UdpSocket;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_cli_support::signals::uninterrupted;
 
 /// Limit of every wait; reached only when something is broken.
@@ -68,6 +68,7 @@ struct StandIn {
     deadline: AtomicU64,
     /// How often anybody asked for the deadline.
     looks: AtomicU64,
+    has_standing_queue: AtomicBool,
 }
 
 impl DataPlane for StandIn {
@@ -81,6 +82,9 @@ impl DataPlane for StandIn {
     fn next_deadline(&self) -> Instant {
         self.looks.fetch_add(1, Ordering::Relaxed);
         Instant::from_nanos(self.deadline.load(Ordering::SeqCst))
+    }
+    fn has_standing_queue(&self, _clock: &Clock) -> bool {
+        self.has_standing_queue.load(Ordering::Relaxed)
     }
 }
 
@@ -100,8 +104,12 @@ impl Bench {
         let Sockets { address, clients, flooders, members, senders, .. } =
             open_for("127.0.0.1:0", config.lanes, config.workers);
         let metrics = Metrics::default();
-        let plane =
-            Arc::new(StandIn { handle, deadline: AtomicU64::new(u64::MAX), looks: AtomicU64::new(0) });
+        let plane = Arc::new(StandIn {
+            handle,
+            deadline: AtomicU64::new(u64::MAX),
+            looks: AtomicU64::new(0),
+            has_standing_queue: false.into(),
+        });
         let poll = Poll::new().expect("a poll");
         let waker = Arc::new(Waker::new(poll.registry(), controller::WAKER).expect("a waker"));
         let (inlet, gossip) = GossipInlet::new(waker);
@@ -272,16 +280,19 @@ fn the_listener_takes_over_when_the_job_buffers_run_out() {
 fn data_that_needs_the_memory_of_the_workers_loads_with_one_worker() {
     use violet_client::wire::{self, Format, Key, MessageId, Operation, Request, Value};
     let directory = tempfile::tempdir().expect("a directory");
-    let start = |workers| {
+    let start_with = |workers, inline_batch| {
         let (listen, data) = ("127.0.0.1:0".parse().expect("an address"), Some(directory.path().to_owned()));
-        let (config, clock) =
-            (Config { listen, data, workers, memory_mib: 32, ..Config::default() }, Clock::start());
+        let (config, clock) = (
+            Config { listen, data, workers, inline_batch, memory_mib: 32, ..Config::default() },
+            Clock::start(),
+        );
         Server::start(
             &config,
             clock,
             startup::boot(&config, &Default::default(), clock.now()).expect("valid settings").0,
         )
     };
+    let start = |workers| start_with(workers, OrAuto::Auto);
     let server = start(1).expect("it starts");
     let client = client(server.address());
     client.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
@@ -303,6 +314,16 @@ fn data_that_needs_the_memory_of_the_workers_loads_with_one_worker() {
         let server = start(workers).expect("it starts");
         assert_eq!((server.workers(), server.restored().expect("it has a log").keys), (started, 700));
         server.stop();
+    }
+    // The long queue of `inline-batch=0` gives way to the data before the workers do.
+    for workers in (8..44).step_by(4) {
+        let [usual, queued] = [OrAuto::Auto, OrAuto::Number(0)].map(|inline_batch| {
+            let server = start_with(workers, inline_batch).expect("it starts");
+            let started = (server.workers(), server.restored().expect("it has a log").keys);
+            server.stop();
+            started
+        });
+        assert_eq!(queued, usual);
     }
     assert!(start(256).expect_err("it cannot fit").to_string().contains("raise memory-mib by"));
 }

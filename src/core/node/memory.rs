@@ -34,6 +34,10 @@ const BATCH_DATAGRAMS_COVERED: usize = 32;
 const JOB_BATCHES_COVERED: usize = 8;
 /// The default capacity of the job channel. Half of it, two jobs per worker, keeps the workers busy while the listener receives.
 const JOBS_PER_WORKER: usize = 4;
+/// The default capacity of the job channel with `inline-batch=0`, where a job may be a single datagram and a half-full channel
+/// sheds. Its further buffers take at most this fraction (1/n) of the memory.
+const LONG_QUEUE_JOBS: usize = 256;
+const LONG_QUEUE_SHARE: usize = 16;
 /// The reader threads of `values=disk`.
 const READERS: usize = 4;
 /// The memory for the reader threads' stacks and outboxes, the operations that wait for them, and compaction's buffers.
@@ -68,6 +72,10 @@ pub struct TooLittleMemory {
 /// The number of buffers that queued and running jobs share.
 #[must_use]
 pub fn job_buffers(config: &Config) -> usize {
+    required_job_buffers(config) + long_queue_buffers(config)
+}
+
+fn required_job_buffers(config: &Config) -> usize {
     let more_workers = config.workers.saturating_sub(1);
     let more_jobs = match config.job_batches {
         OrAuto::Auto => 0,
@@ -78,22 +86,43 @@ pub fn job_buffers(config: &Config) -> usize {
     JOB_BUFFERS_MIN + wanted.min(affordable).max(more_workers)
 }
 
+/// Whether `job-batches=auto` chooses a long queue, because the listener runs no job itself.
+#[must_use]
+pub fn has_long_queue(config: &Config) -> bool {
+    (config.job_batches, config.inline_batch) == (OrAuto::Auto, OrAuto::Number(0))
+}
+
+/// The further buffers of a long queue. They take only spare memory, so they never keep a node from starting.
+fn long_queue_buffers(config: &Config) -> usize {
+    if !has_long_queue(config) {
+        return 0;
+    }
+    let bytes =
+        (config.memory_mib as usize * MIB / LONG_QUEUE_SHARE).min(spare_bytes(config).unwrap_or(0) / 2);
+    (bytes / JOB_BUFFER_BYTES).min(LONG_QUEUE_JOBS.saturating_sub(required_job_buffers(config)))
+}
+
 /// The capacity of the job channel. Every job of datagrams takes at least one buffer.
 #[must_use]
 pub fn job_channel_capacity(config: &Config) -> usize {
     let wanted = match config.job_batches {
+        OrAuto::Auto if has_long_queue(config) => LONG_QUEUE_JOBS.max(JOBS_PER_WORKER * config.workers),
         OrAuto::Auto => JOB_BATCHES_COVERED.max(JOBS_PER_WORKER * config.workers),
         OrAuto::Number(jobs) => jobs,
     };
     wanted.min(job_buffers(config))
 }
 
-/// The bytes that threads and buffers need beyond the fixed overhead.
+/// The bytes that threads and buffers take beyond the fixed overhead.
 #[must_use]
 pub fn reserved_bytes(config: &Config) -> usize {
+    required_reservation_bytes(config) + long_queue_buffers(config) * JOB_BUFFER_BYTES
+}
+
+fn required_reservation_bytes(config: &Config) -> usize {
     let receivers = if config.worker_receive == Switch::On { config.workers } else { 0 };
     config.workers.saturating_sub(1) * WORKER_BYTES
-        + (job_buffers(config) - JOB_BUFFERS_MIN) * JOB_BUFFER_BYTES
+        + (required_job_buffers(config) - JOB_BUFFERS_MIN) * JOB_BUFFER_BYTES
         + config.batch_datagrams.saturating_sub(BATCH_DATAGRAMS_COVERED) * 2 * SLOT_BYTES
         + receivers * (WORKER_CLIENT_SLOTS + WORKER_PEER_SLOTS) * SLOT_BYTES
 }
@@ -112,11 +141,25 @@ pub fn readers(config: &Config) -> usize {
 
 /// The memory of the process and its threads, which data cannot use.
 pub(super) fn overhead_bytes(config: &Config) -> usize {
+    required_overhead_bytes(config) + long_queue_buffers(config) * JOB_BUFFER_BYTES
+}
+
+/// The memory beyond the least with which the node can start, or `None` if it has less.
+fn spare_bytes(config: &Config) -> Option<usize> {
+    let memory_bytes = config.memory_mib as usize * MIB;
+    // The log buffer takes at most as much as records leave to the caches.
+    let shares = if config.data.is_some() { 2 } else { 1 };
+    memory_bytes.checked_sub(
+        required_overhead_bytes(config) + shares * memory_bytes / RECORDS_SHARE + RECORD_BYTES_MIN,
+    )
+}
+
+fn required_overhead_bytes(config: &Config) -> usize {
     let connections = config
         .memcached
         .map_or(0, |_| config.memcached_connections * CONNECTION_BYTES + memcached_buffer_bytes(config));
     PROCESS_BYTES
-        + reserved_bytes(config)
+        + required_reservation_bytes(config)
         + connections
         + tls_bytes(config)
         + if config.values == Values::Disk { READERS_BYTES } else { 0 }
@@ -136,9 +179,17 @@ pub fn default_workers(config: &Config, cores: usize) -> usize {
     let share_bytes = config.memory_mib as usize * MIB / DEFAULT_WORKERS_SHARE;
     // Turning `worker-receive` on must not take workers away.
     let is_affordable = |&workers: &usize| {
-        reserved_bytes(&Config { workers, worker_receive: Switch::Off, ..config.clone() }) <= share_bytes
+        required_reservation_bytes(&Config { workers, worker_receive: Switch::Off, ..config.clone() })
+            <= share_bytes
     };
     (2..cores.min(DEFAULT_WORKERS_MAX + 1)).take_while(is_affordable).last().unwrap_or(1)
+}
+
+/// A copy of `config` whose job channel takes no memory beyond that of the workers.
+#[must_use]
+pub fn with_short_queue(config: &Config) -> Config {
+    let jobs = job_channel_capacity(config).min(JOB_BATCHES_COVERED);
+    Config { job_batches: OrAuto::Number(jobs), ..config.clone() }
 }
 
 /// A copy of `config` with the thread and batch settings lowered until [`reserved_bytes`] is 0.
@@ -147,9 +198,8 @@ pub fn without_reservation(config: &Config) -> Config {
     Config {
         workers: 1,
         worker_receive: Switch::Off,
-        job_batches: OrAuto::Number(job_channel_capacity(config).min(JOB_BATCHES_COVERED)),
         batch_datagrams: config.batch_datagrams.min(BATCH_DATAGRAMS_COVERED),
-        ..config.clone()
+        ..with_short_queue(config)
     }
 }
 
@@ -159,11 +209,7 @@ pub fn without_reservation(config: &Config) -> Config {
 /// [`TooLittleMemory`], which names the remedy.
 pub fn check(config: &Config) -> Result<(), TooLittleMemory> {
     let fits_with = |more_mib: &u64| {
-        let config = Config { memory_mib: config.memory_mib + more_mib, ..config.clone() };
-        let memory_bytes = config.memory_mib as usize * MIB;
-        // The log buffer takes at most as much as records leave to the caches.
-        let shares = if config.data.is_some() { 2 } else { 1 };
-        overhead_bytes(&config) + shares * memory_bytes / RECORDS_SHARE + RECORD_BYTES_MIN <= memory_bytes
+        spare_bytes(&Config { memory_mib: config.memory_mib + more_mib, ..config.clone() }).is_some()
     };
     match (0..).find(fits_with).expect("the reservation is bounded") {
         0 => Ok(()),
@@ -225,6 +271,24 @@ mod tests {
         );
         assert_eq!(job_channel_capacity(&config(160, 31)), job_buffers(&config(160, 31)));
         assert_eq!(job_channel_capacity(&Config { job_batches: OrAuto::Number(8), ..config(1_024, 15) }), 8);
+    }
+
+    #[test]
+    fn a_listener_that_runs_no_job_gets_a_long_queue_from_spare_memory() {
+        let queued =
+            |memory_mib, workers| Config { inline_batch: OrAuto::Number(0), ..config(memory_mib, workers) };
+        let capacities = [48, 160, 16_384].map(|memory_mib| job_channel_capacity(&queued(memory_mib, 1)));
+        assert_eq!(capacities, [62, 152, LONG_QUEUE_JOBS]);
+        for (memory_mib, workers) in (8..64).flat_map(|memory_mib| [1, 4, 15].map(|it| (memory_mib, it))) {
+            let (long, usual) = (queued(memory_mib, workers), config(memory_mib, workers));
+            assert_eq!(check(&long).is_ok(), check(&usual).is_ok());
+            assert!(
+                check(&long).is_err()
+                    || overhead_bytes(&long) + RECORD_BYTES_MIN <= memory_mib as usize * MIB
+            );
+            assert_eq!(default_workers(&long, 64), default_workers(&usual, 64));
+            assert_eq!(reserved_bytes(&with_short_queue(&long)), reserved_bytes(&usual));
+        }
     }
 
     #[test]

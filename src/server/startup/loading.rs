@@ -98,6 +98,16 @@ pub(crate) fn load_to_fit<S: Source>(
     if !superseded.is_empty() {
         loaded = load(config, boot, &superseded, source);
     }
+    if exceeds_memory(&loaded) && memory::has_long_queue(config) {
+        *config = memory::with_short_queue(config);
+        loaded = load(config, boot, &superseded, source);
+        if loaded.is_ok() {
+            warn(
+                "the stored data leaves no memory for the long job channel of inline-batch=0, so the node runs with a short \
+                 one and sheds sooner; raise memory-mib by an eighth or delete keys, then restart it",
+            );
+        }
+    }
     let (wanted_workers, reserved_mib) = (config.workers, memory::reserved_bytes(config).div_ceil(1 << 20));
     if !exceeds_memory(&loaded) || reserved_mib == 0 {
         return loaded;
