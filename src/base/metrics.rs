@@ -160,6 +160,7 @@ metrics! {
         GroupedForwards "grouped_forwards" "requests" "Writes that were forwarded together with others; also counted in forwarded."
         WritesPaced "writes_paced" "requests" "Writes shed because they exceeded the rate that the memory for completion records or counter results sustains; also counted in shed_pending."
         WritesDelayed "writes_delayed" "times" "Times that a connection held a write for a full link, or the head of a strict chain to pace its completion records."
+        CompletionsExpired "completions_expired" "records" "Completion records that have left the reply cache because their reply window had passed."
         CompletionsDropped "completions_dropped" "records" "Completion records of replicated writes that did not fit in the reply cache."
         WritesApplied "writes_applied" "writes" "Replicated writes applied here for other coordinators."
         WritesUndone "writes_undone" "writes" "Writes that a coordinator of an earlier release has rolled back here."

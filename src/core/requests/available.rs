@@ -106,7 +106,7 @@ impl Available {
         let has_older_members = versions
             .chain([shared.link.key().newest()])
             .any(|version| (1..SESSIONS_SINCE).contains(&version));
-        reply_cache.expire(turn.now);
+        reply_cache.expire_in(turn);
         reply_cache.review(turn.now, !has_older_members);
         while let Some(waiter) = waiters.take_overdue(turn.now) {
             self.drop_waiter(turn, waiter, Metric::DroppedColdReads);

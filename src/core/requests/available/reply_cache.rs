@@ -289,29 +289,38 @@ impl ReplyCache {
         }
     }
 
-    /// Runs the next step of periodic expiry, if it is due.
+    /// Runs the next step of periodic expiry, if it is due, and counts the records that have expired.
     #[inline]
-    pub fn expire(&self, now: Instant) {
-        let due = self.expiry_due.load(Relaxed);
-        if due <= now.as_nanos()
-            && self
-                .expiry_due
-                .compare_exchange(due, (now + EXPIRY_STEP_EVERY).as_nanos(), Relaxed, Relaxed)
-                .is_ok()
-        {
-            self.expire_step(now, self.expiry_step.fetch_add(1, Relaxed) % EXPIRY_STEPS);
+    pub fn expire_in(&self, turn: &Turn<'_>) {
+        if let expired @ 1.. = self.expire(turn.now) {
+            turn.outbox.count_many(Metric::CompletionsExpired, expired);
         }
     }
 
+    #[inline]
+    fn expire(&self, now: Instant) -> u64 {
+        let due = self.expiry_due.load(Relaxed);
+        let is_due = due <= now.as_nanos()
+            && self
+                .expiry_due
+                .compare_exchange(due, (now + EXPIRY_STEP_EVERY).as_nanos(), Relaxed, Relaxed)
+                .is_ok();
+        if is_due { self.expire_step(now, self.expiry_step.fetch_add(1, Relaxed) % EXPIRY_STEPS) } else { 0 }
+    }
+
+    /// Returns how many records of its shards have expired since their last step.
     #[cold]
-    fn expire_step(&self, now: Instant, step: usize) {
+    fn expire_step(&self, now: Instant, step: usize) -> u64 {
         self.sessions.expire(now - self.window, step, EXPIRY_STEPS);
+        let mut expired = 0;
         for number in (step..self.shards.len()).step_by(EXPIRY_STEPS) {
             let table = &mut self.lock(now, number).table;
             if table.len() == 0 || EPOCHS_PER_WINDOW / 4 <= table.epochs_since_purge() {
                 self.rebuild(table, 0);
             }
+            expired += table.take_expired();
         }
+        expired
     }
 
     /// Purges a table and resizes it for a load of 1/2, or up to 3/4 where that exceeds the paced size.

@@ -44,7 +44,7 @@ impl FrontEnd {
                 .count_many(Metric::UngroupedNode, ops.iter().filter(|op| op.client.mutates).count() as u64);
             return ops.iter().for_each(|op| self.start_in_order(turn, op, waited));
         }
-        self.reply_cache.expire(turn.now);
+        self.reply_cache.expire_in(turn);
         let mut writes = Grouping::new(&self.coordinator, turn, ops.len(), waited, 0, replies);
         let mut reads = ReadGrouping::new(self, ops.len(), turn.now - waited);
         let (mut forwards, mut value, has_items) =

@@ -23,6 +23,8 @@ pub(super) struct Table {
     len: usize,
     epoch: u64,
     purged_in: u64,
+    /// The records that purges have removed since [`Table::take_expired`].
+    expired: u64,
 }
 
 impl Table {
@@ -112,6 +114,10 @@ impl Table {
         }
     }
 
+    pub(super) fn take_expired(&mut self) -> u64 {
+        std::mem::take(&mut self.expired)
+    }
+
     fn purge_as_of(&mut self, epoch: u64) {
         self.purged_in = epoch;
         // Starting at an empty slot visits every probe sequence from its beginning.
@@ -125,6 +131,7 @@ impl Table {
                 if EPOCHS_PER_WINDOW < self.age(record) + (epoch - self.epoch) {
                     self.slots[index] = 0;
                     self.len -= 1;
+                    self.expired += 1;
                 } else if self.home(record) != index {
                     self.slots[index] = 0;
                     self.slots[self.probe(record)] = record;

@@ -36,7 +36,9 @@ fn execute(cache: &ReplyCache, millis: u64, request: RequestId, cost: Cost) -> b
 }
 
 fn expire_all(cache: &ReplyCache, millis: u64) {
-    (0..EXPIRY_STEPS as u64).for_each(|step| cache.expire(at(millis + 100 * step)));
+    for step in 0..EXPIRY_STEPS as u64 {
+        cache.expire(at(millis + 100 * step));
+    }
 }
 
 #[test]
