@@ -6,6 +6,7 @@
 //! Site names and event texts come from the network. Escape them before display.
 
 mod health;
+mod memory;
 mod mode;
 mod strict;
 mod traffic;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 pub use health::{Health, Warning};
+pub use memory::MemoryOwners;
 pub use strict::{Backups, Strict, Voter};
 pub use traffic::Traffic;
 pub use watcher::{Watcher, ask};
@@ -238,8 +240,9 @@ impl Sheet {
             .collect();
         members.sort_by_key(|member| member.address);
         let told = parsed.iter().filter_map(|(listed, _, stats)| Some((listed.address, stats.as_ref()?)));
-        self.health =
+        let health =
             Health::parse(&members, told.clone(), |member, stats| self.meter.measure(now, member, stats));
+        self.health = health.following(&self.health);
         let events = merged(told.flat_map(|(member, stats)| events_of(member, stats)).collect());
         Cluster { seen_by, members, events }
     }

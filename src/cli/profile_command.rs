@@ -45,7 +45,7 @@ pub fn command() -> Command {
             .long("system")
             .help("Has no effect: time in system calls and shared libraries is always included.")
             .action(ArgAction::SetTrue),
-        flag("format", "format", "A flame graph, folded stacks, or addresses for a later --input.")
+        flag("format", "format", "A flame graph, folded stacks, addresses for a later --input, or a file for 'go tool pprof'.")
             .default_value("svg")
             .value_parser(Format::ALL.map(Format::name)),
         file("output", "Output file. [default: flamegraph.svg, or with the extension of --format]"),

@@ -8,7 +8,7 @@ pub mod access;
 pub mod http;
 pub mod page;
 pub mod print;
-mod process;
+pub(crate) mod process;
 pub mod profile;
 mod prometheus;
 mod reader;

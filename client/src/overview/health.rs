@@ -10,6 +10,7 @@ mod warnings;
 
 pub use warnings::Warning;
 
+use super::MemoryOwners;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -44,6 +45,9 @@ struct Report {
     orphaned: Option<u64>,
     /// Live bytes and capacity.
     fill: Option<(u64, u64)>,
+    owners: Option<MemoryOwners>,
+    /// The same at the first of its consecutive answers.
+    first_owners: Option<MemoryOwners>,
     failover_fits: Option<bool>,
     /// Its site, and whether the others have room for that site's copies.
     site_loss: Option<(String, bool)>,
@@ -94,6 +98,34 @@ impl Health {
             absent: absent.map(|it| (it.address, it.state)).collect(),
             outsiders: Vec::new(),
         }
+    }
+
+    /// Takes over the starting points of growth from the poll before.
+    pub(super) fn following(mut self, previous: &Self) -> Self {
+        for (address, report) in &mut self.reports {
+            let earlier = previous.reports.get(address).and_then(|it| it.first_owners);
+            report.first_owners = earlier.or(report.first_owners);
+        }
+        self
+    }
+
+    /// The memory of all members by owner, if any reports it.
+    #[must_use]
+    pub fn memory_owners(&self) -> Option<MemoryOwners> {
+        let add = |sum: MemoryOwners, one: MemoryOwners| {
+            MemoryOwners(std::array::from_fn(|at| sum.0[at].saturating_add(one.0[at])))
+        };
+        self.reported(|report| report.owners).reduce(add)
+    }
+
+    /// The member and the owner whose memory has grown most since the first poll, and by how many bytes.
+    #[must_use]
+    pub fn largest_memory_growth(&self) -> Option<(SocketAddr, &'static str, u64)> {
+        let growth = self.reports.iter().filter_map(|(address, report)| {
+            let (owner, bytes) = report.owners?.largest_growth(&report.first_owners?)?;
+            Some((*address, owner, bytes))
+        });
+        growth.max_by_key(|(.., bytes)| *bytes)
     }
 
     /// The mode in words, such as "strict, 3 replicas, fsync before reply". If the members differ, it lists each mode.
@@ -264,6 +296,8 @@ impl Report {
             incomplete: repair["incomplete_partitions"].as_u64(),
             orphaned: repair["orphaned_partitions"].as_u64(),
             fill: memory["live_bytes"].as_u64().zip(memory["capacity_bytes"].as_u64()).map(clamp),
+            owners: MemoryOwners::parse(stats),
+            first_owners: MemoryOwners::parse(stats),
             failover_fits: memory["failover_fits"].as_bool(),
             site_loss: sentence(&stats["site"]).zip(memory["site_loss_fits"].as_bool()),
             retained_members: stats["retained_members"].as_u64(),

@@ -556,8 +556,10 @@ fn bytes_bytes(length: usize) -> usize {
     1 + varint_bytes(length as u64) + length
 }
 
+/// Appends a varint field whose number is below 16.
+#[doc(hidden)]
 #[inline(always)]
-fn push_number(out: &mut Vec<u8>, field: u64, number: u64) {
+pub fn push_number(out: &mut Vec<u8>, field: u64, number: u64) {
     push_tagged(out, field << 3 | WIRE_VARINT, number);
 }
 
@@ -567,8 +569,10 @@ fn push_i32(out: &mut Vec<u8>, field: u64, number: i32) {
     push_number(out, field, i64::from(number) as u64);
 }
 
+/// Appends a length-delimited field whose number is below 16.
+#[doc(hidden)]
 #[inline(always)]
-fn push_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
+pub fn push_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
     push_tagged(out, field << 3 | WIRE_BYTES, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }

@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
@@ -49,6 +50,16 @@ pub(super) fn text() -> String {
         ))
     })
     .collect()
+}
+
+/// The process's CPU time and resident memory, for STATS. A test client on another host has no other way to learn them.
+pub(crate) fn usage() -> serde_json::Value {
+    let cpu = clock_gettime(ClockId::ProcessCPUTime);
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    serde_json::json!({
+        "cpu_ns": cpu.tv_sec * 1_000_000_000 + cpu.tv_nsec,
+        "resident_bytes": named(&status, "VmRSS:").map(|kib| kib as u64 * 1024),
+    })
 }
 
 fn wakeups() -> Option<f64> {

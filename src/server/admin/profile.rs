@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! node:    SIGPROF ─▶ sampler ─▶ stack ─▶ tree ─▶ raw (addresses)
-//! outside: raw ─▶ symbols ─▶ render (flame graph or folded stacks)
+//! outside: raw ─▶ symbols ─▶ render (flame graph, folded stacks or pprof's format)
 //! ```
 //!
 //! The second line runs in `violet profile`: on the caller's machine if that has the node's build (`fetch`), and
@@ -19,6 +19,7 @@ mod growth;
 mod links;
 mod names;
 mod objects;
+mod pprof_format;
 mod query;
 mod raw;
 mod render;

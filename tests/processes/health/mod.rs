@@ -35,9 +35,9 @@ fn a_healthy_cluster_names_its_mode() {
         assert_eq!(verdict.ends_with("each key has 1 of 3\n"), count == 1, "{verdict}");
         let mode = mode.rsplit("mode: ").next().expect("a part");
         cluster.await_admin(0, "/cluster.json", mode);
-        wait_until("top to name the mode", || {
-            String::from_utf8_lossy(&cluster.run(&["top", "--once"]).stdout)
-                .contains(&format!("\nmode: {mode}\n"))
+        wait_until("top to name the mode and the owners of memory", || {
+            let top = String::from_utf8_lossy(&cluster.run(&["top", "--once"]).stdout).into_owned();
+            top.contains(&format!("\nmode: {mode}\n")) && top.contains("\nmemory: engine ")
         });
     }
 }

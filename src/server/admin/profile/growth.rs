@@ -33,6 +33,11 @@ impl Growth {
         self.after.lines().filter_map(sample).collect()
     }
 
+    /// The latest value of one series.
+    pub(super) fn latest(&self, name: &str) -> Option<f64> {
+        self.after.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
     /// The growth of one series.
     pub(super) fn count(&self, name: &str) -> Option<f64> {
         self.series.get(name).copied()

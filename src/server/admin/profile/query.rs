@@ -18,11 +18,13 @@ pub enum Format {
     Folded,
     /// Addresses without names; see [`super::Raw`].
     Raw,
+    /// The folded stacks as a protobuf message, for `go tool pprof`.
+    Pprof,
 }
 
 impl Format {
     /// Every format.
-    pub const ALL: [Self; 3] = [Self::Svg, Self::Folded, Self::Raw];
+    pub const ALL: [Self; 4] = [Self::Svg, Self::Folded, Self::Raw, Self::Pprof];
 
     /// Its name in a query or on the command line.
     #[must_use]
@@ -31,6 +33,7 @@ impl Format {
             Self::Svg => "svg",
             Self::Folded => "folded",
             Self::Raw => "raw",
+            Self::Pprof => "pprof",
         }
     }
 
@@ -44,6 +47,7 @@ impl Format {
         match self {
             Self::Svg => "image/svg+xml",
             Self::Folded | Self::Raw => "text/plain; charset=utf-8",
+            Self::Pprof => "application/octet-stream",
         }
     }
 }
@@ -68,7 +72,7 @@ pub struct Query {
 pub(in crate::admin) enum QueryError {
     #[error("{name}: '{value}' is not allowed; allowed: {min} to {max}")]
     Number { name: &'static str, value: String, min: u64, max: u64 },
-    #[error("format: '{0}' is not allowed; allowed: svg|folded|raw")]
+    #[error("format: '{0}' is not allowed; allowed: svg|folded|raw|pprof")]
     Format(String),
     #[error("system: '{0}' is not allowed; allowed: on|off")]
     System(String),
@@ -134,7 +138,10 @@ mod tests {
         assert_eq!(parse(&raw.text()), Ok(raw));
         assert_eq!(parse("seconds=61"), Err("seconds: '61' is not allowed; allowed: 1 to 60".into()));
         assert_eq!(parse("hz=0"), Err("hz: '0' is not allowed; allowed: 1 to 1000".into()));
-        assert_eq!(parse("format=png"), Err("format: 'png' is not allowed; allowed: svg|folded|raw".into()));
+        assert_eq!(
+            parse("format=png"),
+            Err("format: 'png' is not allowed; allowed: svg|folded|raw|pprof".into())
+        );
         assert!(parse("x").unwrap_err().starts_with("x: unknown parameter; allowed: seconds, hz, format"));
     }
 }

@@ -1,4 +1,4 @@
-//! Names the frames of a raw profile, and writes them as a flame graph or as folded stacks.
+//! Names the frames of a raw profile, and writes them as a flame graph, as folded stacks or in pprof's format.
 
 use super::objects::{PROGRAM, build_id, own_program};
 use super::raw::{Place, Raw};
@@ -89,6 +89,8 @@ fn render_with(raw: &Raw, format: Format, symbols: &[Symbols]) -> Result<Profile
             .map(|(stack, samples)| format!("{} {samples}\n", stack.join(";")))
             .collect::<String>()
             .into()
+    } else if format == Format::Pprof {
+        super::pprof_format::encode(&stacks)
     } else {
         let detail = if symbols[PROGRAM].has_inlined { "" } else { ", without inlined functions" };
         flame_graph(&stacks, format!("Violet: {} samples{detail}", raw.samples()), warning.clone())?

@@ -1,9 +1,11 @@
-//! Where each node waited during a profile, and which one is slow. A flame graph shows neither.
+//! Where each node waited during a profile, which one is slow, and how its memory grew. A flame graph shows none of that.
 
 use super::growth::Growth;
 use super::links::{Link, Links};
+use crate::admin::prometheus::owner_label;
 use std::fmt::Write;
 use std::net::SocketAddr;
+use violet_client::overview::MemoryOwners;
 
 /// A slow node's figure is this many times the median of the others. That is two buckets of a histogram.
 const SLOW_TIMES: f64 = 4.0;
@@ -48,13 +50,18 @@ const SHARED: [Wait; 2] = [
 const RUN_QUEUE: &str = "process_run_queue_seconds_total";
 const REQUESTS: &str = "violet_requests_total";
 const KERNEL_DROPS: &str = "violet_kernel_drops_total";
+const RESIDENT: &str = "process_resident_memory_bytes";
+const MIB: f64 = 1_048_576.0;
+/// An owner that has grown by less is not named.
+const OWNER_GROWTH_BYTES_MIN: f64 = 0.1 * MIB;
 
 /// One row per node, and then the findings.
 pub(super) fn table(nodes: &[(SocketAddr, Growth)]) -> String {
     let links = Links::new(nodes);
     let waits = || OWN.iter().chain(&SHARED);
     let headings = ["node", "requests/s", "CPU", "run queue"].into_iter().chain(waits().map(|it| it.heading));
-    let mut rows: Vec<Vec<String>> = vec![headings.chain(["RTT", "drops"]).map(str::to_owned).collect()];
+    let mut rows: Vec<Vec<String>> =
+        vec![headings.chain(["RTT", "drops", "RSS MiB", "grew most"]).map(str::to_owned).collect()];
     for (admin, growth) in nodes {
         let rates = [
             Some(admin.to_string()),
@@ -65,7 +72,9 @@ pub(super) fn table(nodes: &[(SocketAddr, Growth)]) -> String {
         let cells = rates.into_iter().chain(waits().map(|wait| growth.p99(wait.metric).map(time)));
         let network =
             [links.median_rtt(*admin).map(time), growth.count(KERNEL_DROPS).map(|it| it.to_string())];
-        rows.push(cells.chain(network).map(|cell| cell.unwrap_or("-".into())).collect());
+        rows.push(
+            cells.chain(network).chain(memory(growth)).map(|cell| cell.unwrap_or("-".into())).collect(),
+        );
     }
     let widths: Vec<usize> =
         (0..rows[0].len()).map(|at| rows.iter().map(|row| row[at].len()).fold(0, usize::max)).collect();
@@ -76,6 +85,20 @@ pub(super) fn table(nodes: &[(SocketAddr, Growth)]) -> String {
         let _ = writeln!(text, "{cells}");
     }
     text + &findings(nodes, &links).concat()
+}
+
+/// A node's resident memory with its growth, and the owner that grew most.
+fn memory(growth: &Growth) -> [Option<String>; 2] {
+    let resident = growth.latest(RESIDENT).zip(growth.count(RESIDENT));
+    let owners = MemoryOwners::NAMES.into_iter().filter_map(|owner| {
+        Some((owner, growth.count(&format!("violet_memory_owner_bytes{}", owner_label(owner)))?))
+    });
+    let most =
+        owners.filter(|(_, bytes)| OWNER_GROWTH_BYTES_MIN <= *bytes).max_by(|a, b| a.1.total_cmp(&b.1));
+    [
+        resident.map(|(bytes, grown)| format!("{:.1} ({:+.1})", bytes / MIB, grown / MIB)),
+        most.map(|(owner, bytes)| format!("{owner} {:+.1}", bytes / MIB)),
+    ]
 }
 
 fn findings(nodes: &[(SocketAddr, Growth)], links: &Links) -> Vec<String> {
@@ -247,6 +270,20 @@ mod tests {
         );
         check(&[[1, 1, 64, 10], well, well], "Waits for other members: 127.0.0.1:1, commit p99");
         check(&[well, well, [8, 1, 2, 10]], "No node stands out.");
+    }
+
+    #[test]
+    fn the_owner_of_the_memory_that_grew_is_named() {
+        let reading = |[resident, engine, cache]: [u32; 3]| {
+            let owner = |name, mib| format!("violet_memory_owner_bytes{{owner=\"{name}\"}} {}\n", mib << 20);
+            format!("{RESIDENT} {}\n", resident << 20)
+                + &owner("engine", engine)
+                + &owner("reply_cache", cache)
+        };
+        let grown =
+            |after| memory(&Growth::between(&reading([17, 9, 0]), &reading(after), Duration::from_secs(1)));
+        assert_eq!(grown([26, 10, 7]).map(Option::unwrap), ["26.0 (+9.0)", "reply cache +7.0"]);
+        assert_eq!(grown([16, 9, 0]), [Some("16.0 (-1.0)".to_owned()), None]);
     }
 
     /// The first node waits for the others.

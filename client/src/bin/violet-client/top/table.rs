@@ -6,7 +6,9 @@
 use std::time::{Duration, SystemTime};
 
 use violet_cli_support::text::shown;
-use violet_client::overview::{Cluster, Event, Figures, Health, Level, Member, State, Voter, Warning};
+use violet_client::overview::{
+    Cluster, Event, Figures, Health, Level, Member, MemoryOwners, State, Voter, Warning,
+};
 
 /// A line of text and its highlighting.
 #[derive(Clone, Debug, PartialEq)]
@@ -103,7 +105,7 @@ pub fn warnings(health: &Health, width: usize) -> Vec<Line> {
     health.warnings().iter().flat_map(line).collect()
 }
 
-/// The mode, and the latency and hit ratio since the last refresh. Empty if no member reports its mode.
+/// The mode, the latency and hit ratio since the last refresh, and the memory by owner. Empty if no member reports its mode.
 pub fn mode(health: &Health, width: usize) -> Vec<Line> {
     let Some(mode) = health.mode() else { return Vec::new() };
     let traffic = health.traffic();
@@ -117,9 +119,26 @@ pub fn mode(health: &Health, width: usize) -> Vec<Line> {
     ];
     let figures = parts.into_iter().flatten().collect::<Vec<_>>().join(" · ");
     [format!("mode: {mode}"), format!("latency: {figures}")]
-        .iter()
-        .flat_map(|text| wrapped(text, Tone::Plain, width))
+        .into_iter()
+        .chain(memory_owners(health))
+        .flat_map(|text| wrapped(&text, Tone::Plain, width))
         .collect()
+}
+
+fn memory_owners(health: &Health) -> Option<String> {
+    let size = |bytes: u64| match bytes {
+        ..1_048_576 => format!("{} KiB", bytes.div_ceil(1_024)),
+        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
+    };
+    let owners = MemoryOwners::NAMES.into_iter().zip(health.memory_owners()?.0);
+    let growth = health.largest_memory_growth();
+    let parts: Vec<String> = owners
+        .map(|(owner, bytes)| format!("{owner} {}", size(bytes)))
+        .chain(
+            growth.map(|(member, owner, bytes)| format!("grew most: {owner} of {member}, +{}", size(bytes))),
+        )
+        .collect();
+    Some(format!("memory: {}", parts.join(" · ")))
 }
 
 /// The layout register and the chains, wrapped to this width. Empty in the default mode.
