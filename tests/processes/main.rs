@@ -7,6 +7,7 @@ mod command_line;
 mod contention;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod dense_heap;
+mod design_2015;
 #[cfg(target_os = "linux")]
 mod dry_run;
 mod dump_and_load;
