@@ -11,6 +11,8 @@ pub enum Reply<'a> {
     Integer(&'a [u8]),
     /// `$length` and the bytes; none for `$-1`.
     Bulk(Option<&'a [u8]>),
+    /// `*count`. The elements follow as replies of their own.
+    Array(usize),
 }
 
 /// The input is not a supported RESP reply.
@@ -30,15 +32,19 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed> {
         b'+' => Ok(Some((Reply::Simple(line), body_at))),
         b'-' => Ok(Some((Reply::Error(line), body_at))),
         b':' => Ok(Some((Reply::Integer(line), body_at))),
+        b'*' => Ok(Some((Reply::Array(length_in(line)?), body_at))),
         b'$' if line == b"-1" => Ok(Some((Reply::Bulk(None), body_at))),
         b'$' => {
-            let length: usize =
-                std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).ok_or(Malformed)?;
+            let length = length_in(line)?;
             let all = body_at.checked_add(length).and_then(|end| end.checked_add(2)).ok_or(Malformed)?;
             Ok((all <= bytes.len()).then(|| (Reply::Bulk(Some(&bytes[body_at..][..length])), all)))
         }
         _ => Err(Malformed),
     }
+}
+
+fn length_in(line: &[u8]) -> Result<usize, Malformed> {
+    std::str::from_utf8(line).ok().and_then(|text| text.parse().ok()).ok_or(Malformed)
 }
 
 /// Appends `GET key` or `SET key value`. The reference for the faster encoder of pipelines.
@@ -123,7 +129,7 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused() {
-        for text in ["?\r\n", "$x\r\n", "$-2\r\n", "$99999999999999999999\r\n", "\r\n", "*1\r\n"] {
+        for text in ["?\r\n", "$x\r\n", "$-2\r\n", "$99999999999999999999\r\n", "\r\n", "*-1\r\n"] {
             assert_eq!(parse(text.as_bytes()), Err(Malformed), "{text:?}");
         }
     }

@@ -11,8 +11,8 @@ use violet_measure::bench::{Peer, Pinning, is_installed, with_loopback_mtu};
 use super::outcome::{Measured, skip};
 use super::rows::Baseline;
 use super::runner::Runner;
-use super::sample::{BEST_CASE, MEMCACHED, VIOLET};
-use crate::bench::subjects::{self, PORTS, REPLICAS, Running};
+use super::sample::{BEST_CASE, MEMCACHED, PROXIED, VIOLET};
+use crate::bench::subjects::{self, PORTS, REPLICAS, Running, Sharding};
 use crate::bench::turns::with_long_timeouts;
 use crate::servers::client_loads::{ClientLoad, Endpoint, Interface, memcached_stat};
 use crate::servers::own::Home;
@@ -54,8 +54,16 @@ fn compare(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Measure
             runner.take_round(side.series, &mut stream, &side.cluster)
         })
     })?;
-    let notes: Vec<_> = sides.into_iter().filter_map(|side| side.note).collect();
+    let mut notes: Vec<_> = sides.into_iter().filter_map(|side| side.note).collect();
+    if matches!(baseline, Baseline::Redis) && wants_proxy(load) && subjects::twemproxy().is_none() {
+        notes.push("twemproxy (nutcracker) is not installed".to_owned());
+    }
     Ok((samples, notes.join("; ")))
+}
+
+/// Whether the load's clients cannot route, which makes Redis behind a proxy the fair peer.
+fn wants_proxy(load: ClientLoad) -> bool {
+    1 < load.nodes && load.memcached_protocol().is_some()
 }
 
 fn start(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Result<Vec<Side>> {
@@ -66,8 +74,14 @@ fn start(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Result<Ve
             return Err(skip("neither redis nor valkey is installed"));
         }
         Baseline::Redis => {
-            let peers = runner.peers.iter().zip(1..);
-            peers.map(|(&peer, index)| Side::peer(runner, peer, load, port(index))).collect::<Result<_>>()?
+            let sharding =
+                if load.interface == Interface::MultiGet { Sharding::Client } else { Sharding::Cluster };
+            let mut peers: Vec<_> = runner.peers.iter().map(|&peer| (peer, sharding)).collect();
+            if wants_proxy(load) && runner.peers.contains(&Peer::Redis) && subjects::twemproxy().is_some() {
+                peers.push((Peer::Redis, Sharding::Proxy));
+            }
+            let start = |((peer, sharding), index)| Side::peer(runner, peer, sharding, load, port(index));
+            peers.into_iter().zip(1..).map(start).collect::<Result<_>>()?
         }
         Baseline::Memcached => vec![Side::memcached(runner, load, port(1))?],
         Baseline::Violet(best) => vec![Side::violet(runner, BEST_CASE, *best, port(1))?],
@@ -91,11 +105,26 @@ impl Side {
         Ok(Self { series, load, endpoint, cluster: cluster.into(), note })
     }
 
-    fn peer(runner: &Runner<'_>, peer: Peer, load: ClientLoad, port: u16) -> Result<Self> {
-        let cluster = subjects::peer(peer, &runner.directory, port, load.nodes, &[])?;
-        let protocol = Protocol::Resp(REPLICAS.min(load.nodes - 1));
+    fn peer(
+        runner: &Runner<'_>,
+        peer: Peer,
+        sharding: Sharding,
+        load: ClientLoad,
+        port: u16,
+    ) -> Result<Self> {
+        let cluster = subjects::sharded_peer(peer, sharding, &runner.directory, port, load.nodes, &[])?;
+        let (series, awaited, note) = match sharding {
+            Sharding::Proxy => (PROXIED, 0, "twemproxy cannot pass WAIT on".to_owned()),
+            Sharding::Cluster | Sharding::Client => {
+                (peer.name(), REPLICAS.min(load.nodes - 1), peer.describe())
+            }
+        };
+        let protocol = match load.interface {
+            Interface::MultiGet => Protocol::RespMultiGet(awaited),
+            _ => Protocol::Resp(awaited),
+        };
         let endpoint = Endpoint { protocol, servers: cluster.servers.clone() };
-        Ok(Self { series: peer.name(), load, endpoint, cluster, note: Some(peer.describe()) })
+        Ok(Self { series, load, endpoint, cluster, note: Some(note) })
     }
 
     /// Starts memcached with one thread for each CPU that the calling thread may use.

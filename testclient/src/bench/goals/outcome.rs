@@ -12,8 +12,8 @@ use violet_results::statistics::Estimate;
 
 use super::rows::{Comparison, Goal, Method, Row, Storage};
 use super::sample::{
-    BARE_IO, BEST_CASE, DEFAULT_MODE, ETCD, MEMCACHED, OTHER, PEAK, RESTARTED, Sample, VIOLET, WITHOUT_IO,
-    WRITE_CALLS,
+    BARE_IO, BEST_CASE, DEFAULT_MODE, DEFAULT_SETTINGS, ETCD, MEMCACHED, OTHER, PEAK, PROXIED, RESTARTED,
+    Sample, VIOLET, WITHOUT_IO, WRITE_CALLS,
 };
 use crate::bench::noise::spread;
 use crate::servers::client_loads::ClientLoad;
@@ -177,7 +177,9 @@ pub fn series_names() -> impl Iterator<Item = &'static str> {
         WRITE_CALLS,
         RESTARTED,
         DEFAULT_MODE,
+        DEFAULT_SETTINGS,
         BEST_CASE,
+        PROXIED,
         ETCD,
         RELEASE,
         OTHER,
@@ -258,7 +260,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
     // An overloaded node is expected to shed load.
     let own = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
-    for name in [own, MEMCACHED, DEFAULT_MODE, BEST_CASE, ETCD, OTHER] {
+    for name in [own, MEMCACHED, DEFAULT_MODE, DEFAULT_SETTINGS, BEST_CASE, ETCD, OTHER] {
         let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
         let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
         if 0 < refused + lost || (name == own && matches!(method, Method::Steady(_))) {

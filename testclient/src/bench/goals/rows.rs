@@ -97,6 +97,7 @@ pub enum Scale {
     Start,
     Rate,
     Redis(Scheduling),
+    Design2015,
     Datagrams,
     IdleCpu,
     IdleBytes,
@@ -107,7 +108,12 @@ impl Scale {
     /// The heading of its samples' `quantity`, if they have one.
     pub fn quantity(self) -> Option<&'static str> {
         match self {
-            Self::Overload | Self::Goodput | Self::Rate | Self::Redis(_) | Self::Steadiness => None,
+            Self::Overload
+            | Self::Goodput
+            | Self::Rate
+            | Self::Redis(_)
+            | Self::Design2015
+            | Self::Steadiness => None,
             Self::Crash(_) | Self::Pause | Self::Start => Some("seconds"),
             Self::Datagrams => Some("packets per request"),
             Self::IdleCpu => Some("CPU µs per node and second"),
@@ -147,6 +153,8 @@ pub enum Steady {
 pub enum Strict {
     /// The default mode. Requests at depth 1 go to random nodes, and batches to their coordinators.
     Default { nodes: usize, clients: usize, depth: usize },
+    /// A Redis master with two replicas and no log, against batches on three nodes.
+    Redis,
     /// Three etcd members, against three nodes with `durability=sync`.
     Etcd,
 }
@@ -514,6 +522,12 @@ pub const ROWS: &[Row] = &[
         goal: Some(Goal::AtLeast(0.6)),
     },
     Row {
+        name: "strict-redis",
+        what: "3 nodes, consistency=strict, depth 64 / Redis with WAIT 2",
+        method: Method::Strict(Strict::Redis),
+        goal: None,
+    },
+    Row {
         name: "strict-etcd",
         what: "3 nodes, consistency=strict, durability=sync, unbatched / 3 etcd members over gRPC",
         method: Method::Strict(Strict::Etcd),
@@ -577,6 +591,12 @@ pub const ROWS: &[Row] = &[
         name: "r64-n15-tuned",
         what: "r64-n15 with yield-before-sleep=on / Redis under SCHED_BATCH",
         method: Method::Scale(15, Scale::Redis(Scheduling::Tuned)),
+        goal: None,
+    },
+    Row {
+        name: "design-2015",
+        what: "15 nodes, 64 clients of random nodes: the settings of DESIGN=2015 / default settings",
+        method: Method::Scale(15, Scale::Design2015),
         goal: None,
     },
     Row {

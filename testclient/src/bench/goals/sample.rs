@@ -31,6 +31,10 @@ pub const BEST_CASE: &str = "violet best case";
 pub const OTHER: &str = "violet other";
 /// The binary of `--other` in the scale rows, which is release 0.2.0.
 pub const RELEASE: &str = "violet 7f48d71";
+/// In a row of the memcached port, Redis for clients that cannot route either.
+pub const PROXIED: &str = "redis behind twemproxy";
+/// In the row of the 2015 design, the same cluster without its settings.
+pub const DEFAULT_SETTINGS: &str = "default settings";
 /// The peer of the `strict-etcd` row.
 pub const ETCD: &str = "etcd";
 

@@ -17,10 +17,10 @@ use violet_measure::bench::{Pinning, is_installed};
 use super::outcome::{Measured, Summary, skip};
 use super::rows::{Scale, Scheduling};
 use super::runner::{LONG_ROUNDS_MAX, Runner};
-use super::sample::{self, PEAK, RELEASE, Sample, VIOLET};
+use super::sample::{self, DEFAULT_SETTINGS, PEAK, RELEASE, Sample, VIOLET};
 use crate::bench::counters::Counters;
 use crate::bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, workload};
-use crate::bench::subjects::{self, PORTS};
+use crate::bench::subjects::{self, PORTS, Running};
 use crate::flame::take::store_keys;
 use crate::interrupt::Stop;
 use crate::servers::own::OwnCluster;
@@ -40,6 +40,8 @@ const FAULT_SECONDS: u32 = 30;
 /// Offered loads as multiples of the closed-loop peak: the overload, and the steps of the search for the highest goodput.
 const OVERLOAD: f64 = 4.0;
 const LOAD_STEPS: [f64; 5] = [1.25, 1.5, 2.0, 2.5, 3.0];
+/// What `make run DESIGN=2015` sets.
+const DESIGN_2015: [&str; 3] = ["inline-batch=0", "workers=4", "fan-out=all"];
 
 pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
     let own = |work: &dyn Fn(&mut OwnCluster) -> Result<Vec<Sample>>| {
@@ -72,6 +74,7 @@ pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
             runner.take_seconds(&mut course_load(runner, &cluster.servers, 1_024)?, &cluster.pids())
         }),
         Scale::Redis(scheduling) => against_redis(runner, nodes, scheduling),
+        Scale::Design2015 => both_designs(runner, nodes),
         Scale::Rate => against_release(runner, nodes, &|series, cluster| {
             closed_loop(runner, series, cluster, 64, PERIOD)
         }),
@@ -118,6 +121,32 @@ fn against_release(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Resu
     })
 }
 
+/// Starts a cluster that takes turns with another, and stores all keys.
+fn start_filled(runner: &Runner<'_>, settings: &[String], port: u16, nodes: usize) -> Result<Running> {
+    let directory = runner.directory.join(format!("violet-{port}"));
+    let violet = runner
+        .pinned(Pinning::Free, || subjects::violet(&runner.violet, settings, &directory, port, nodes))?;
+    violet.take_turn(|| {
+        Ok(Pipelined::new(COURSE, &violet.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?)
+    })?;
+    Ok(violet)
+}
+
+fn both_designs(runner: &Runner<'_>, nodes: usize) -> Result<Vec<Sample>> {
+    let (defaults, port) = (&runner.arguments.settings, runner.arguments.port);
+    let of_2015 = [defaults.as_slice(), &DESIGN_2015.map(String::from)].concat();
+    let mut sides = [
+        (VIOLET, start_filled(runner, &of_2015, port, nodes)?),
+        (DEFAULT_SETTINGS, start_filled(runner, defaults, port + PORTS, nodes)?),
+    ];
+    runner.interleave(&mut sides, |(series, cluster), _| {
+        let samples = cluster.take_turn(|| {
+            runner.take_round(series, &mut course_load(runner, &cluster.servers, 64)?, cluster)
+        });
+        cluster.check().and(samples)
+    })
+}
+
 fn against_redis(runner: &Runner<'_>, nodes: usize, scheduling: Scheduling) -> Result<Vec<Sample>> {
     let peer = *runner.peers.first().ok_or_else(|| skip("Redis is not installed"))?;
     let (directory, port) = (&runner.directory, runner.arguments.port);
@@ -130,11 +159,7 @@ fn against_redis(runner: &Runner<'_>, nodes: usize, scheduling: Scheduling) -> R
             settings.push("yield-before-sleep=on".to_owned());
         }
     }
-    let mut violet = runner
-        .pinned(Pinning::Free, || subjects::violet(&runner.violet, &settings, directory, port, nodes))?;
-    violet.take_turn(|| {
-        Ok(Pipelined::new(COURSE, &violet.servers, workload(runner.seed, FILL_CLIENTS), 0)?.preload()?)
-    })?;
+    let mut violet = start_filled(runner, &settings, port, nodes)?;
     let redis = subjects::peer(peer, directory, port + PORTS.max(nodes as u16), nodes, &[])?;
     if scheduling == Scheduling::Tuned {
         redis.pids.iter().copied().try_for_each(schedule_as_batch)?;
@@ -255,4 +280,15 @@ fn loopback_bytes() -> Result<u64> {
     let received =
         table.lines().find_map(|line| line.trim_start().strip_prefix("lo:")?.split_whitespace().next());
     Ok(received.context("there is no loopback interface")?.parse()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DESIGN_2015;
+
+    #[test]
+    fn the_row_of_the_2015_design_has_the_settings_of_the_makefile() {
+        let line = format!("\nDESIGN_2015 = --set {}\n", DESIGN_2015.join(" --set "));
+        assert!(include_str!("../../../../Makefile").contains(&line));
+    }
 }

@@ -1,6 +1,6 @@
-//! The rows of `consistency=strict`: against the default mode, and against etcd.
+//! The rows of `consistency=strict`: against the default mode, Redis and etcd.
 //!
-//! Both clusters of a row run throughout and take turns. Strict mode is sampled only with complete chains, because
+//! All clusters of a row run throughout and take turns. Strict mode is sampled only with complete chains, because
 //! shorter ones would be faster. See "Strict mode goals" in `docs/reference/benchmark-rows.md`.
 
 use std::net::SocketAddr;
@@ -10,13 +10,13 @@ use anyhow::{Context, Result, bail};
 use violet_client::overview::{self, Strict as Status};
 use violet_client::{Client, Format};
 use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol, Workload};
-use violet_measure::bench::{EtcdLoad, Pinning, Stream};
+use violet_measure::bench::{EtcdLoad, Peer, Pinning, Stream};
 
 use super::outcome::{Measured, Outcome, Summary, skip};
-use super::rows::{Row, Strict};
+use super::rows::{CLIENTS, Row, Strict};
 use super::runner::{Runner, SESSIONS, check_replies};
 use super::sample::{self, DEFAULT_MODE, ETCD, Sample, VIOLET};
-use crate::bench::subjects::{self, PORTS, Running};
+use crate::bench::subjects::{self, PORTS, REPLICAS, Running};
 use crate::bench::turns::with_long_timeouts;
 use crate::servers::own::Home;
 use crate::servers::scratch::Scratch;
@@ -40,6 +40,8 @@ enum Load {
     Course { clients: usize },
     /// Batches with session IDs, each to its keys' coordinator.
     Batches { clients: usize, depth: usize },
+    /// Pipelines for Redis, which wait for both replicas.
+    Pipelines { clients: usize, depth: usize },
     /// gRPC calls, to the leader alone or to all members.
     Grpc { clients: usize, is_leader_only: bool },
 }
@@ -57,6 +59,7 @@ pub fn measure(runner: &Runner<'_>, row: Row, method: Strict) -> Outcome {
         Strict::Default { nodes, clients, depth } => {
             against_default(runner, nodes, Load::Batches { clients, depth })
         }
+        Strict::Redis => against_redis(runner),
         Strict::Etcd => against_etcd(runner),
     };
     Outcome::of_measured(row, measured)
@@ -69,6 +72,19 @@ fn against_default(runner: &Runner<'_>, nodes: usize, load: Load) -> Measured {
     }
     let default = Subject::violet(runner, DEFAULT_MODE, 1, nodes, &["consistency=available"])?;
     Ok((alternate(runner, [(strict, load), (default, load)])?, "both with a data directory".to_owned()))
+}
+
+fn against_redis(runner: &Runner<'_>) -> Measured {
+    if runner.peers.is_empty() {
+        return Err(skip("neither redis nor valkey is installed"));
+    }
+    let (clients, depth) = (CLIENTS, 64);
+    let mut subjects =
+        vec![(Subject::violet(runner, VIOLET, 0, 3, &[STRICT])?, Load::Batches { clients, depth })];
+    for (&peer, index) in runner.peers.iter().zip(1..) {
+        subjects.push((Subject::peer(runner, peer, index)?, Load::Pipelines { clients, depth }));
+    }
+    Ok((alternate(runner, subjects)?, "only Violet has a log".to_owned()))
 }
 
 fn against_etcd(runner: &Runner<'_>) -> Measured {
@@ -87,8 +103,8 @@ fn against_etcd(runner: &Runner<'_>) -> Measured {
     Ok((alternate(runner, [(violet, violet_load), (etcd, etcd_load)])?, note))
 }
 
-fn alternate<const N: usize>(runner: &Runner<'_>, mut subjects: [(Subject, Load); N]) -> Result<Vec<Sample>> {
-    runner.interleave(&mut subjects, |(subject, load), round| subject.sample(runner, *load, round))
+fn alternate(runner: &Runner<'_>, mut subjects: impl AsMut<[(Subject, Load)]>) -> Result<Vec<Sample>> {
+    runner.interleave(subjects.as_mut(), |(subject, load), round| subject.sample(runner, *load, round))
 }
 
 fn workload(runner: &Runner<'_>, clients: usize, depth: usize) -> Workload {
@@ -118,6 +134,22 @@ impl Subject {
         subject.run(|subject| {
             subject.await_complete_chains()?;
             Ok(Pipelined::new(SESSIONS, &subject.cluster.servers, workload(runner, 16, 16), 0)?.preload()?)
+        })?;
+        Ok(subject)
+    }
+
+    /// Starts and preloads a master with two replicas.
+    fn peer(runner: &Runner<'_>, peer: Peer, index: u16) -> Result<Self> {
+        let start = || subjects::peer(peer, &runner.directory, runner.arguments.port + index * PORTS, 3, &[]);
+        let mut subject = Self { series: peer.name(), cluster: runner.pinned(Pinning::Free, start)? };
+        subject.run(|subject| {
+            Ok(Pipelined::new(
+                Protocol::Resp(REPLICAS),
+                &subject.cluster.servers,
+                workload(runner, 16, 16),
+                0,
+            )?
+            .preload()?)
         })?;
         Ok(subject)
     }
@@ -182,6 +214,12 @@ impl Load {
             Self::Batches { clients, depth } => {
                 Box::new(Pipelined::new(SESSIONS, servers, workload(runner, clients, depth), round)?)
             }
+            Self::Pipelines { clients, depth } => Box::new(Pipelined::new(
+                Protocol::Resp(REPLICAS),
+                servers,
+                workload(runner, clients, depth),
+                round,
+            )?),
             Self::Grpc { clients, is_leader_only } => {
                 let members = if is_leader_only { &[leader(servers)?] } else { servers };
                 Box::new(EtcdLoad::new(members, workload(runner, clients, 1), round)?)
@@ -194,7 +232,9 @@ impl std::fmt::Display for Load {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Course { clients } => write!(f, "{clients} in flight to random nodes"),
-            Self::Batches { clients, depth } => write!(f, "{clients} clients at depth {depth}"),
+            Self::Batches { clients, depth } | Self::Pipelines { clients, depth } => {
+                write!(f, "{clients} clients at depth {depth}")
+            }
             Self::Grpc { clients, is_leader_only: true } => write!(f, "{clients} in flight to the leader"),
             Self::Grpc { clients, is_leader_only: false } => write!(f, "{clients} in flight to all members"),
         }

@@ -23,6 +23,7 @@ pub struct Resp {
     set_end: String,
     /// The `WAIT` command and its expected result.
     wait: Option<(String, String)>,
+    has_multi_key_gets: bool,
     sets: u32,
     replies_seen: usize,
     replies_expected: usize,
@@ -44,6 +45,7 @@ impl Resp {
             set_start,
             set_end,
             wait: (0 < replicas).then_some((wait, count)),
+            has_multi_key_gets: false,
             sets: 0,
             replies_seen: 0,
             replies_expected: 0,
@@ -51,10 +53,22 @@ impl Resp {
         })
     }
 
+    /// Sends a pipeline of GETs as one `MGET`, which Redis Cluster accepts only for the keys of one slot.
+    pub fn with_multi_key_gets(self) -> Self {
+        Self { has_multi_key_gets: true, ..self }
+    }
+
     fn encode(&mut self, operations: &[Operation], out: &mut Vec<u8>) {
         let sets_before = self.sets;
+        let mut get_start = "*2\r\n$3\r\nGET\r\n";
+        if self.has_multi_key_gets && operations.iter().all(|operation| operation.kind == Kind::Get) {
+            out.push(b'*');
+            write_decimal(1 + operations.len(), out);
+            out.extend_from_slice(b"\r\n$4\r\nMGET\r\n");
+            get_start = "";
+        }
         for &Operation { kind, key, .. } in operations {
-            let start = if kind == Kind::Get { "*2\r\n$3\r\nGET\r\n" } else { self.set_start };
+            let start = if kind == Kind::Get { get_start } else { self.set_start };
             out.extend_from_slice(start.as_bytes());
             write_length(KEY_BYTES + self.contents.name_suffix(key).len(), out);
             self.contents.write_name(key, out);
@@ -79,6 +93,10 @@ impl Resp {
         while let Some((reply, length)) =
             redis::parse(&self.unparsed[parsed..]).map_err(|_| io::Error::other("cannot parse a reply"))?
         {
+            if self.has_multi_key_gets && self.replies_seen == 0 && reply == Reply::Array(operations.len()) {
+                parsed += length;
+                continue;
+            }
             if let Some(operation) = operations.get_mut(self.replies_seen) {
                 let is_right = match (operation.kind, reply) {
                     (Kind::Put, Reply::Simple(text)) => text == b"OK",
@@ -148,6 +166,21 @@ pub fn connect(server: &SocketAddr) -> io::Result<TcpStream> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_value_of_an_mget_is_checked() {
+        let contents = Contents::new(1, 3);
+        let mut resp = Resp::connect(&[], &contents, 2).unwrap().with_multi_key_gets();
+        let mut operations = [7, 8].map(|key| Operation { kind: Kind::Get, key, answer: None });
+        let mut sent = Vec::new();
+        resp.encode(&operations, &mut sent);
+        let keys = [7, 8].map(|key| [b"$32\r\n", &contents.key(key)[..], b"\r\n"].concat());
+        assert_eq!(sent, [&b"*3\r\n$4\r\nMGET\r\n"[..], &keys.concat()].concat());
+        let first = [b"*2\r\n$3\r\n", &contents.value(7, 1)[..], b"\r\n"].concat();
+        assert!(!resp.on_bytes(&first, &mut operations).unwrap());
+        assert!(resp.on_bytes(b"$-1\r\n", &mut operations).unwrap());
+        assert_eq!(operations.map(|operation| operation.answer), [Some(Answer::Right), Some(Answer::Wrong)]);
+    }
 
     #[test]
     fn only_a_pipeline_with_writes_waits_for_replicas() {
