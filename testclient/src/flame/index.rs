@@ -49,6 +49,8 @@ pub fn write(out: &Path) -> Result<PathBuf> {
         "{}: no episodes found; record one with flame take --episode",
         out.display()
     );
+    // A reader learns most from a graph that shows a difference, so the gains come first.
+    entries.sort_by_key(|entry| !entry.cpu.as_ref().is_some_and(|cpu| cpu.ratio < 1.0 && !cpu.is_noise()));
     let path = out.join("index.html");
     fs::write(&path, page(&entries)).with_context(|| format!("cannot write {}", path.display()))?;
     Ok(path)
