@@ -10,6 +10,7 @@ use serde::Serialize;
 use violet_client::{Format, Operation};
 
 use crate::batch;
+use crate::interrupt::{INTERRUPTED, Stop};
 use crate::load::host;
 use crate::machine::Ticks;
 use crate::recording;
@@ -96,7 +97,7 @@ pub fn run(arguments: &CheckArguments, grading: &Grading) -> Result<bool> {
     let (mut result, ticks) = (recording::begin("check", seed, &servers), Ticks::now());
     let mut progress = Progress::begin();
     progress.line(&format!("check: {}", recording::heading(&result)));
-    let mut cluster = Cluster::new(servers, Format::Protobuf, seed, arguments.clone());
+    let mut cluster = Cluster::new(servers, Format::Protobuf, seed, arguments.clone(), Stop::on_signals()?);
     let formats = choose_formats(&cluster, &mut progress)?;
     cluster.format = formats[0];
     cluster.wiping = learn_wiping(&cluster)?;
@@ -113,6 +114,10 @@ pub fn run(arguments: &CheckArguments, grading: &Grading) -> Result<bool> {
         },
     );
     listing.flush().iter().for_each(|line| progress.line(line));
+    if cluster.stop.is_set() {
+        result.incomplete = Some(INTERRUPTED.to_owned());
+        progress.line(&format!("incomplete: {INTERRUPTED}"));
+    }
     still_there(clean_up(&mut cluster, formats[0])?).iter().for_each(|text| progress.line(text));
     progress.line(&totals(&records));
     ungraded_failures(&records).iter().for_each(|text| progress.line(text));
@@ -139,11 +144,14 @@ fn learn_wiping(cluster: &Cluster) -> Result<Wiping> {
 /// Removes the run's keys, unless they are on servers that were wiped anyway. Returns how many may remain.
 fn clean_up(cluster: &mut Cluster, format: Format) -> Result<usize> {
     let is_done = match cluster.wiping {
-        Wiping::Allowed => !cluster.is_admin_refused.get(),
+        // An interrupted stage may have left the servers full.
+        Wiping::Allowed if !cluster.stop.is_set() => !cluster.is_admin_refused.get(),
         // Servers that do not answer have been reported by a stage.
-        Wiping::FoundEmpty => batch::failed_wipes(&cluster.servers, &cluster.live(), format)?
-            .iter()
-            .all(|(_, status)| status.is_none()),
+        Wiping::Allowed | Wiping::FoundEmpty => {
+            batch::failed_wipes(&cluster.servers, &cluster.live(), format)?
+                .iter()
+                .all(|(_, status)| status.is_none())
+        }
         Wiping::Forbidden { .. } => false,
     };
     if is_done { Ok(0) } else { cluster.remove_written() }
@@ -204,10 +212,17 @@ pub fn run_all(
     }
     runs.extend(chosen.iter().filter(|stage| !harmless(stage)).map(|&stage| (formats[0], stage)));
     for (format, stage) in runs {
+        if cluster.stop.is_set() {
+            break;
+        }
         cluster.format = format;
         tell(Sign::Begun(format!("{} {}", format_name(format), stage.name)));
         let started = Instant::now();
         let outcome = runner.run(cluster, stage);
+        // A stage that was cut short has no verdict.
+        if cluster.stop.is_set() {
+            break;
+        }
         let mut record = record(stage, format, outcome, std::mem::take(&mut cluster.notes), started);
         record.grade = grading.map(|grading| {
             let graded_by = grading.plans(stage.name, &[format]);

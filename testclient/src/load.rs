@@ -23,7 +23,7 @@ use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX};
 use self::words::phase_lines;
 use crate::batch;
 use crate::check::still_there;
-use crate::interrupt::Stop;
+use crate::interrupt::{INTERRUPTED, Stop};
 use crate::machine::Ticks;
 use crate::names::{KEY_BYTES_MAX, KEY_BYTES_MIN, KeyNames, Mark};
 use crate::recording;
@@ -436,8 +436,8 @@ impl Run {
     fn end(mut self, done: Result<()>, json: Option<&PathBuf>, waits_ms: Option<&Vec<u64>>) -> Result<bool> {
         self.result.incomplete = done.as_ref().err().map(|error| format!("{error:#}"));
         if !self.goes_on() {
-            self.result.incomplete = Some("interrupted by a signal".to_owned());
-            self.progress.line("incomplete: interrupted by a signal");
+            self.result.incomplete = Some(INTERRUPTED.to_owned());
+            self.progress.line(&format!("incomplete: {INTERRUPTED}"));
         }
         host::after(&mut self.result.machines[0], self.ticks);
         let written = json.map_or(Ok(()), |path| write_json(path, &self.result));

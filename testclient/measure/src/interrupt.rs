@@ -13,6 +13,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 use violet_cli_support::signals::heeded;
 
+/// Why the result of a stopped run is incomplete.
+pub const INTERRUPTED: &str = "interrupted by a signal";
 /// How often [`Stop::sleep`] checks the stop flag.
 const LOOK: Duration = Duration::from_millis(50);
 

@@ -18,7 +18,7 @@ mod servers;
 mod text;
 pub mod thresholds;
 
-pub use html::{STYLE as CHART_STYLE, Trace, memory_charts, scaling_charts, timeline_chart};
+pub use html::{STYLE as CHART_STYLE, Trace, memory_charts, run_charts, scaling_charts};
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

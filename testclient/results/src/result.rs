@@ -46,6 +46,9 @@ pub struct RunResult {
     pub arguments: Vec<String>,
     /// Start of the run, from 1970, in seconds.
     pub started_unix_seconds: u64,
+    /// The span of a plan's own clock, to which the times of its phases and events refer. Other results have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub span: Option<Span>,
     /// The random seed. It reproduces values and random choices, but not timing or key names.
     pub seed: u64,
     /// All settings, as text, by name.
@@ -65,6 +68,15 @@ pub struct RunResult {
     pub advice: Vec<Check>,
     /// Why the run ended early, if it did. Such a result is never compared or called passed.
     pub incomplete: Option<String>,
+}
+
+/// When a run's clock started, and for how long it ran.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Span {
+    /// The Unix time of its second 0, by the clock of the test client's host.
+    pub from_unix_seconds: f64,
+    /// Its length.
+    pub seconds: f64,
 }
 
 /// A machine that generated load.
@@ -422,6 +434,15 @@ impl Check {
     /// The check for a grid cell with these [faults](Counts::cell_faults).
     pub fn of_cell(cell: &str, faults: &[String]) -> Self {
         Self::with_details(format!("{cell}: every answer is right"), Some(faults.is_empty()), faults)
+    }
+
+    /// The words that follow a server's address at the start of a check's text, if the check has killed it.
+    pub const IS_DEAD: &str = " is dead";
+
+    /// The server that died during this check.
+    pub fn dead_server(&self) -> Option<&str> {
+        let (server, _) = self.seen.split_once(Self::IS_DEAD)?;
+        (self.passed == Some(false) && server.parse::<std::net::SocketAddr>().is_ok()).then_some(server)
     }
 
     fn with_details(name: String, passed: Option<bool>, details: &[String]) -> Self {

@@ -64,6 +64,7 @@ impl Verdict {
             verdict.add(Tone::Bad, format!("Incomplete: {why}. The results are partial."));
         }
         verdict.add_checks(result);
+        verdict.add_deaths_in_advice(result);
         let loads: Vec<_> = digest::loads(result).into_iter().map(|load| (load, result)).collect();
         requests::judge(&mut verdict, &loads);
         if loads.is_empty() && verdict.tone != Tone::Bad {
@@ -92,6 +93,7 @@ impl Verdict {
         if verdict.tone == Tone::Good && !runs.is_empty() {
             verdict.add(Tone::Good, "All runs completed and all checks passed.");
         }
+        runs.iter().for_each(|(_, result)| verdict.add_deaths_in_advice(result));
         if context.is_emulator_limited {
             verdict.add(
                 Tone::Doubtful,
@@ -112,6 +114,16 @@ impl Verdict {
     fn add(&mut self, tone: Tone, sentence: impl Into<String>) {
         self.tone = self.tone.max(tone);
         self.sentences.push(sentence.into());
+    }
+
+    /// Advice fails no run, but a reader must know that a server is gone.
+    fn add_deaths_in_advice(&mut self, result: &RunResult) {
+        for (check, server) in result.advice.iter().filter_map(|check| Some((check, check.dead_server()?))) {
+            self.add(
+                Tone::Doubtful,
+                format!("The server {server} died in an ungraded check, {}.", check.name),
+            );
+        }
     }
 
     fn add_checks(&mut self, result: &RunResult) {

@@ -13,6 +13,7 @@ use violet_client::{Format, Refusal};
 
 use crate::batch;
 use crate::grid::{self, CellRecord, CellResult, GridPlan};
+use crate::interrupt::{INTERRUPTED, Stop};
 use crate::load::host;
 use crate::machine::Ticks;
 use crate::names::{KEY_BYTES_MIN, KeyNames, Mark};
@@ -44,6 +45,9 @@ const OVERLOAD_FACTOR: usize = 4;
 /// The limit on `--repeats`. Every repetition keeps its histograms in memory.
 const REPEATS_MAX: usize = 20;
 
+const COLUMNS_NOTE: &str = "\
+S16: 16 clients ask the first server; R: random ones; Z: the key's replica. good/s: correct successes. p50 to max: latency in ms.
+2015: req/s then, on other hardware. missing: lost keys. odd: surplus or undecodable replies. own CPU: the load generator's.";
 const CLOSED_LOOP_NOTE: &str = "Closed loop: a slow server lowers the request rate, so tail latencies are not comparable with an open loop's.";
 
 /// Options of `grid`.
@@ -90,7 +94,8 @@ pub struct GridArguments {
 /// The cells that have run so far.
 struct Measured {
     started: Instant,
-    /// Has one phase and one check for each of `cells`.
+    stop: Stop,
+    /// Has one phase for each of `cells`.
     result: RunResult,
     cells: Vec<CellResult>,
 }
@@ -124,6 +129,7 @@ pub fn run(arguments: &GridArguments) -> Result<bool> {
     violet_results::result_file::check_writable(&arguments.common.run.json)?;
     let mut plan = plan(arguments, servers)?;
     let cells = cells(arguments)?;
+    let stop = Stop::on_signals()?;
     watch::check_access(&plan.servers, plan.format)?;
     let result =
         RunResult { settings: settings(arguments), ..recording::begin("grid", plan.seed, &plan.servers) };
@@ -133,16 +139,19 @@ pub fn run(arguments: &GridArguments) -> Result<bool> {
     let wiping = Wiping::learn(&plan.servers, plan.format, arguments.wiping.wipe)?;
     plan.removes_keys = !wiping.is_allowed();
     wiping.refusal().iter().for_each(|why| progress.line(why));
-    let mut measured = Measured { started: Instant::now(), result, cells: Vec::new() };
+    let mut measured = Measured { started: Instant::now(), stop, result, cells: Vec::new() };
     let overload = if arguments.overload {
-        Some(find_overload(&mut plan, &mut measured, &mut progress)?)
+        find_overload(&mut plan, &mut measured, &mut progress)?
     } else {
         for cell in cells.repeat(arguments.repeats) {
-            run_wiped(&mut plan, cell, &mut measured, &mut progress)?;
+            if run_wiped(&mut plan, cell, &mut measured, &mut progress)?.is_none() {
+                break;
+            }
         }
         None
     };
-    if wiping == Wiping::FoundEmpty && !plan.removes_keys {
+    let is_interrupted = measured.result.incomplete.is_some();
+    if (wiping == Wiping::FoundEmpty || is_interrupted) && !plan.removes_keys {
         wipe(&mut plan, "at the end", &mut progress)?;
     }
     let Measured { mut result, cells, .. } = measured;
@@ -254,21 +263,29 @@ fn wipe(plan: &mut GridPlan, when: &str, progress: &mut Progress) -> Result<()> 
     Ok(())
 }
 
-/// Runs a cell, after wiping the servers if that is allowed. Returns its goodput.
+/// Runs a cell, after wiping the servers if that is allowed. Returns its goodput, or `None` if the run is interrupted.
 fn run_wiped(
     plan: &mut GridPlan,
     cell: Cell,
     measured: &mut Measured,
     progress: &mut Progress,
-) -> Result<f64> {
+) -> Result<Option<f64>> {
     if !plan.removes_keys {
         wipe(plan, &cell.name(), progress)?;
     }
     let (name, at_seconds) = (cell.name(), measured.started.elapsed().as_secs_f64());
     let result = grid::run_cell(plan, cell, &mut |phase_progress| {
         progress.show(&format!("{name}: {} answers", phase_progress.answered));
-        ControlFlow::Continue(())
+        if measured.stop.is_set() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
+    if measured.stop.is_set() {
+        // The figures of a part of a cell are not comparable, but a wrong value stays wrong.
+        if 0 < result.ran.tally.counts().wrong {
+            measured.result.checks.push(Check::of_cell(&name, &result.faults()));
+        }
+        measured.result.incomplete = Some(INTERRUPTED.to_owned());
+        return Ok(None);
+    }
     let share = result
         .ran
         .processor_share
@@ -289,21 +306,24 @@ fn run_wiped(
     measured.result.checks.push(Check::of_cell(&name, &result.faults()));
     measured.result.phases.push(phase);
     measured.cells.push(result);
-    Ok(goodput)
+    Ok(Some(goodput))
 }
 
 /// Doubles the clients of an R cell until goodput stops rising. Then runs four times the smallest client count that
-/// came close to the peak.
+/// came close to the peak. Returns `None` if the run is interrupted.
 fn find_overload(
     plan: &mut GridPlan,
     measured: &mut Measured,
     progress: &mut Progress,
-) -> Result<OverloadRecord> {
+) -> Result<Option<OverloadRecord>> {
     let mut clients = 1;
     let mut best = 0.0_f64;
     let mut steps_without_gain = 0;
     while clients <= SATURATION_CLIENTS_MAX && steps_without_gain < STEPS_WITHOUT_GAIN_MAX {
-        let goodput = run_wiped(plan, Cell { asked: Asked::Random, clients }, measured, progress)?;
+        let Some(goodput) = run_wiped(plan, Cell { asked: Asked::Random, clients }, measured, progress)?
+        else {
+            return Ok(None);
+        };
         let gained = SATURATION_GAIN * best < goodput;
         steps_without_gain = if gained { 0 } else { steps_without_gain + 1 };
         best = best.max(goodput);
@@ -313,18 +333,18 @@ fn find_overload(
     let saturating = measured.cells.iter().find(is_near_best).map_or(1, |result| result.cell.clients);
     let overload_clients = saturating * OVERLOAD_FACTOR;
     let over = run_wiped(plan, Cell { asked: Asked::Random, clients: overload_clients }, measured, progress)?;
-    Ok(OverloadRecord {
+    Ok(over.map(|over| OverloadRecord {
         saturating_clients: saturating,
         overload_clients,
         best_goodput_per_second: best,
         goodput_in_overload_per_second: over,
         goodput_ratio: over / best.max(f64::MIN_POSITIVE),
-    })
+    }))
 }
 
 fn print_results(results: &[CellResult], overload: Option<&OverloadRecord>, progress: &mut Progress) {
     progress.line(&format!("\n{}\n", grid::table(results).text()));
-    progress.line("The 2015 figures were measured on other hardware and are not directly comparable.");
+    COLUMNS_NOTE.lines().for_each(|line| progress.line(line));
     progress.line(CLOSED_LOOP_NOTE);
     let granted =
         results.iter().filter_map(|result| result.ran.tally.receive_buffer_bytes).min().unwrap_or(0);

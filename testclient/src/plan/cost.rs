@@ -1,8 +1,8 @@
 //! Measures the servers' resource usage during a load: CPU time and RSS from `/proc`, and datagrams and bytes from the
 //! servers' statistics (Violet only).
 //!
-//! A PID is known if the plan started the server, or if a server on this host reports a PID that owns its port. If a
-//! figure is missing for one server, its total is unknown.
+//! A PID is known if the plan started the server, or if a server on this host reports a PID that owns its port. Violet
+//! also reports both figures itself, which serves for other hosts. If a figure is missing for one server, its total is unknown.
 
 use std::net::SocketAddr;
 
@@ -53,8 +53,16 @@ impl Meter {
             accounts.iter().map(|account| account.as_ref()?.pointer(path)?.as_u64()).sum()
         };
         Reading {
-            processor_nanos: self.pids.as_deref().and_then(process::cpu_nanos),
-            resident_bytes: self.pids.as_deref().and_then(resident_bytes),
+            processor_nanos: self
+                .pids
+                .as_deref()
+                .and_then(process::cpu_nanos)
+                .or_else(|| total("/process/cpu_ns")),
+            resident_bytes: self
+                .pids
+                .as_deref()
+                .and_then(resident_bytes)
+                .or_else(|| total("/process/resident_bytes")),
             datagrams_sent: total("/counters/send_datagrams"),
             bytes_sent: total("/counters/send_bytes"),
             retransmissions: total("/counters/retransmissions"),
@@ -150,6 +158,13 @@ mod tests {
         assert_eq!(read(&[Some(violet), Some(violet)]), (Some(18), Some(8)));
         assert_eq!(read(&[Some(violet), Some(older)]), (Some(18), None));
         assert_eq!(read(&[Some(violet), None]), (None, None));
+    }
+
+    #[test]
+    fn servers_on_other_hosts_report_their_own_usage() {
+        let servers = [(); 2].map(|()| server(Some(r#"{"process": {"cpu_ns": 7, "resident_bytes": 20}}"#)));
+        let reading = Meter::new(&servers, Format::Protobuf, None).unwrap().read();
+        assert_eq!((reading.processor_nanos, reading.resident_bytes), (Some(14), Some(40)));
     }
 
     #[test]

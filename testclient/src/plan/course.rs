@@ -5,7 +5,7 @@
 //! marked as incomplete.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail};
 use violet_client::{Format, Key};
@@ -33,7 +33,7 @@ use violet_measure::load::PhaseProgress;
 use violet_measure::wiping::Wiping;
 use violet_results::findings;
 use violet_results::reports::digest::wrong_answers;
-use violet_results::result::{Check, Event, Loop, Phase, RunResult};
+use violet_results::result::{Check, Event, Loop, Phase, RunResult, Span};
 use violet_results::spread::Spread;
 use violet_results::words;
 use violet_results::words::milliseconds;
@@ -202,6 +202,8 @@ impl<'a> Course<'a> {
         if self.stop.is_set() && self.result.incomplete.is_none() {
             self.mark_incomplete("interrupted".to_owned());
         }
+        let (seconds, now) = (self.now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        self.result.span = Some(Span { from_unix_seconds: now.as_secs_f64() - seconds, seconds });
         rounds::resume_all(self);
         self.remove_written();
         self.targets = None;

@@ -65,7 +65,7 @@ pub struct Cluster {
     pub options: CheckArguments,
     /// What a plan changes about the stages.
     pub overrides: Overrides,
-    /// Ends a long stage early.
+    /// Ends the running stage early.
     pub stop: Stop,
     /// Remarks of the running stage that do not decide it.
     pub notes: Vec<String>,
@@ -83,16 +83,22 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts with all servers considered live.
-    pub fn new(servers: Vec<SocketAddr>, format: Format, seed: u64, options: CheckArguments) -> Self {
+    pub fn new(
+        servers: Vec<SocketAddr>,
+        format: Format,
+        seed: u64,
+        options: CheckArguments,
+        stop: Stop,
+    ) -> Self {
         Self {
-            watch: Arc::new(Watch::new(&servers)),
+            watch: Arc::new(Watch::new(&servers, stop.clone())),
             servers,
             format,
             random: Random::new(seed),
             names: Mark::fresh().random(seed),
             options,
             overrides: Overrides::default(),
-            stop: Stop::default(),
+            stop,
             notes: Vec::new(),
             killed: Vec::new(),
             wiping: Wiping::Allowed,

@@ -22,6 +22,7 @@ use violet_client::{Format, MessageId, Operation, Refusal, Request, Value};
 use violet_measure::access;
 
 use crate::batch;
+use crate::interrupt::Stop;
 use crate::tally::Tally;
 pub use bad_reply::{Awaited, BadReply, is_mangled_as_text};
 use death::Sent;
@@ -44,6 +45,7 @@ const BAD_REPLIES_MIN: u64 = 3;
 #[derive(Debug)]
 pub struct Watch {
     servers: Vec<SocketAddr>,
+    stop: Stop,
     state: Mutex<State>,
 }
 
@@ -88,9 +90,9 @@ pub struct Ticket {
 
 impl Watch {
     /// Starts with no knowledge of these servers.
-    pub fn new(servers: &[SocketAddr]) -> Self {
+    pub fn new(servers: &[SocketAddr], stop: Stop) -> Self {
         let histories = servers.iter().map(|_| History::default()).collect();
-        Self { servers: servers.to_vec(), state: Mutex::new(State { histories, ..State::default() }) }
+        Self { servers: servers.to_vec(), stop, state: Mutex::new(State { histories, ..State::default() }) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -179,10 +181,10 @@ impl Watch {
         std::mem::take(&mut self.state().bad_replies)
     }
 
-    /// Whether further requests of this stage are pointless, because a death or invalid replies decide it.
+    /// Whether further requests of this stage are pointless, because a death or invalid replies decide it, or the run is interrupted.
     pub fn is_decided(&self) -> bool {
         let state = self.state();
-        !state.deaths.is_empty() || state.bad_replies.are_fatal
+        !state.deaths.is_empty() || state.bad_replies.are_fatal || self.stop.is_set()
     }
 
     /// Whether a server has ever replied.
@@ -199,7 +201,8 @@ impl Watch {
         let what = format!("the health check ({})", describe(&health_check(format)));
         let (mut targets, mut tickets) = (Vec::new(), Vec::new());
         for &server in servers {
-            let (ticket, sent) = self.number(server, format, &what, &probe.datagrams[0]);
+            // The recorded datagram differs from the real ones in its ID.
+            let (ticket, sent) = self.number(server, format, &what, &probe.health_check().bytes);
             let history = &mut self.state().histories[server];
             history.probe.get_or_insert(sent);
             targets.push(Target { address: self.servers[server], is_new: history.format.is_none() });
@@ -227,8 +230,8 @@ impl Watch {
     /// Probes those of these servers that have ever replied. Returns whether no server is known to be dead.
     pub fn confirm(&self, servers: &[usize]) -> bool {
         for format in [Format::Protobuf, Format::Raw] {
-            if self.has_deaths() {
-                return false;
+            if self.has_deaths() || self.stop.is_set() {
+                break;
             }
             let speaks = |server: &usize| self.state().histories[*server].format == Some(format);
             let chosen: Vec<usize> = servers.iter().copied().filter(speaks).collect();
@@ -337,7 +340,7 @@ mod tests {
 
     #[test]
     fn the_oldest_unanswered_requests_are_kept_and_long_ones_are_cut_in_the_text() {
-        let watch = Watch::new(&[SocketAddr::from(([127, 0, 0, 1], 1))]);
+        let watch = Watch::new(&[SocketAddr::from(([127, 0, 0, 1], 1))], Stop::default());
         watch.sent(0, Format::Raw, "ignored", b"");
         watch.answered(watch.sent(0, Format::Raw, "answered", b""));
         for number in 0..=UNANSWERED_MAX {

@@ -67,6 +67,10 @@ fn a_server_that_dies_of_garbage_passes() {
     let only = "--skip grid,capacity --set advice.stages=['alive']";
     let line = format!("{PLAN} {only} --servers {} --json {}", student.address, path.display());
     let said = run(&line, 0, "ADVICE    protobuf malformed");
+    assert!(
+        said.contains("Read with care.") && said.contains(&format!("server {} died", student.address)),
+        "{said}"
+    );
     assert_eq!(read_result(&path, &said)["advice"][1]["passed"], false, "{said}");
 }
 
@@ -138,4 +142,13 @@ fn a_silent_server_gets_only_the_given_format() {
         scope.spawn(|| check("run grade-2023", Format::Protobuf));
         check("run grade-2016", Format::Raw);
     });
+}
+
+/// A server may cache the client's address with a reply, and share its cache with other servers.
+#[test]
+fn a_request_id_has_one_socket_and_one_server() {
+    let cluster = Reference::start(3, Defect::None);
+    let stages = "alive,basics-first,basics-random,remove,reply-form,malformed,at-most-once";
+    run(&format!("check --stages {stages} --servers {}", cluster.list()), 0, "PASS");
+    assert_eq!(cluster.ids_with_several_paths(), 0);
 }

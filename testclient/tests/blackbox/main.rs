@@ -8,6 +8,7 @@ mod endure;
 mod flame;
 mod grading;
 mod grid;
+mod interrupted;
 mod load;
 mod plan;
 #[allow(dead_code, reason = "used by other tests, too")]

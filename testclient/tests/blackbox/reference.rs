@@ -141,6 +141,8 @@ struct Shared {
     live: Mutex<HashSet<usize>>,
     ended: Mutex<bool>,
     gets: AtomicUsize,
+    /// The clients and the nodes of each request ID.
+    paths: Mutex<HashMap<MessageId, HashSet<(SocketAddr, usize)>>>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -161,6 +163,7 @@ impl Reference {
             live: Mutex::new((0..nodes).collect()),
             ended: Mutex::new(false),
             gets: AtomicUsize::new(0),
+            paths: Mutex::default(),
         });
         let servers = (0..nodes)
             .map(|index| {
@@ -188,6 +191,11 @@ impl Reference {
     /// How many keys it holds.
     pub fn keys(&self) -> usize {
         locked(&self.shared.stores[0]).values.len()
+    }
+
+    /// How many request IDs have come from several sockets, or to several nodes.
+    pub fn ids_with_several_paths(&self) -> usize {
+        locked(&self.shared.paths).values().filter(|paths| 1 < paths.len()).count()
     }
 
     /// Waits for a hundred more GETs, which only a running load sends.
@@ -269,6 +277,9 @@ impl Node {
             let request = decode_request(datagram, Accept::Auto).ok();
             if request.is_some_and(|request| matches!(request.operation, Operation::Get { .. })) {
                 self.shared.gets.fetch_add(1, Ordering::Relaxed);
+            }
+            if let Some(request) = request {
+                locked(&self.shared.paths).entry(request.id).or_default().insert((client, self.index));
             }
             let (format, command) =
                 request.map(|request| (request.format, request.operation.command())).unzip();

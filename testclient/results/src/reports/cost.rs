@@ -22,19 +22,26 @@ pub fn per_request(phase: &Phase, count: u64) -> Option<f64> {
     (0 < phase.counts.sent).then(|| count as f64 / phase.counts.sent as f64)
 }
 
+/// The headings of [`row`], without the load's name.
+pub const HEADINGS: [&str; 5] =
+    ["CPU/answer", "memory of all", "datagrams/request", "bytes/request", "sent again/request"];
+
 /// The resource usage table; `None` if no load has such data.
 pub fn table(loads: &[Load]) -> Option<Table> {
-    let headings =
-        ["load", "CPU/answer", "memory of all", "datagrams/request", "bytes/request", "sent again/request"];
+    let headings = [&["load"][..], &HEADINGS].concat();
     let is_known = |load: &&Load| load.phases.iter().any(|phase| phase.cost.is_some());
     loads.iter().any(|load| is_known(&load)).then(|| {
         let mut table = Table::new(&headings, 1);
-        loads.iter().filter(is_known).for_each(|load| table.row(row(load)));
+        loads
+            .iter()
+            .filter(is_known)
+            .for_each(|load| table.row([&[load.name.clone()][..], &row(load)].concat()));
         table
     })
 }
 
-fn row(load: &Load) -> Vec<String> {
+/// A load's figures, as text.
+pub fn row(load: &Load) -> [String; HEADINGS.len()] {
     let median = |figure: &dyn Fn(&Phase) -> Option<f64>| {
         let figures: Option<Vec<f64>> = load.phases.iter().map(|phase| figure(phase)).collect();
         Some(Estimate::of(&figures?)?.median)
@@ -42,8 +49,7 @@ fn row(load: &Load) -> Vec<String> {
     let told =
         |figure: fn(&Cost) -> Option<u64>| median(&|phase| per_request(phase, figure(phase.cost.as_ref()?)?));
     let text = |figure: Option<f64>, words: fn(f64) -> String| figure.map_or(NOT_REPORTED.to_owned(), words);
-    vec![
-        load.name.clone(),
+    [
         text(median(&cost_us), |us| words::latency(us / 1e3)),
         text(median(&|phase| Some(phase.cost?.resident_bytes as f64)), words::bytes),
         text(told(|cost| cost.datagrams_sent), |count| format!("{count:.2}")),

@@ -44,7 +44,8 @@ fn each(results: &[(String, RunResult)]) -> impl Iterator<Item = (String, &Phase
 fn phases(results: &[(String, RunResult)]) -> String {
     let mut text = format!(
         "result,phase,group,at_s,window_s,format,loop,rate_per_s,arrivals,clients,servers,{COUNTS},answered_per_s,\
-         good_per_s,{},{},lateness_p99_ms,generator_cores,server_cpu_us_per_good,resident_bytes,sent_again_per_request,caveats\n",
+         good_per_s,{},{},lateness_p99_ms,generator_cores,server_cpu_us_per_good,resident_bytes,sent_again_per_request,caveats,\
+         server_datagrams_per_request,server_bytes_per_request\n",
         latency_headings("corrected"),
         latency_headings("raw"),
     );
@@ -62,7 +63,7 @@ fn phases(results: &[(String, RunResult)]) -> String {
         let resident = phase.cost.map(|cost| cost.resident_bytes);
         let _ = writeln!(
             text,
-            "{name},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{}",
+            "{name},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{}",
             field(&phase.name),
             field(&phase.group),
             phase.at_seconds,
@@ -81,6 +82,8 @@ fn phases(results: &[(String, RunResult)]) -> String {
             known(resident),
             known(cost::sent_again_per_request(phase)),
             field(&caveats),
+            known(phase.cost.and_then(|cost| cost::per_request(phase, cost.datagrams_sent?))),
+            known(phase.cost.and_then(|cost| cost::per_request(phase, cost.bytes_sent?))),
         );
     }
     text

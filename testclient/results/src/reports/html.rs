@@ -32,10 +32,13 @@ use crate::verdict::{Tone, Verdict};
 /// The style sheet of reports and their charts.
 pub const STYLE: &str = include_str!("html/style.css");
 
-/// A run's chart of rate and latency with its events, for a page that has this style sheet. It needs no script.
-pub fn timeline_chart(result: &RunResult) -> String {
+/// A run's charts of rate and latency over time, with its events, and of each load's latency distribution. They are for a
+/// page that has this style sheet, and need no script.
+pub fn run_charts(result: &RunResult) -> String {
     let loads = digest::loads(result);
-    timeline::chart(result, &caveats(result, &loads.iter().collect::<Vec<_>>()))
+    let caveats = |loads: &[&Load]| caveats(result, loads);
+    timeline::chart(result, &caveats(&loads.iter().collect::<Vec<_>>()))
+        + &distribution::charts(&loads, &caveats)
 }
 
 /// A report about results; each comes with its name.

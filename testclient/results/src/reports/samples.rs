@@ -218,6 +218,7 @@ fn result(name: &str, phases: Vec<Phase>) -> RunResult {
         checks: Vec::new(),
         advice: Vec::new(),
         incomplete: None,
+        span: None,
     }
 }
 

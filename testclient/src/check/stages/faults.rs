@@ -146,6 +146,9 @@ pub fn crash(cluster: &mut Cluster) -> StageResult {
     let judge = written_keys(cluster, &survivors)?;
     let agreed = under_load(cluster, &judge, &survivors, "while servers died", |cluster| {
         thread::sleep(LOAD_BEFORE);
+        if cluster.stop.is_set() {
+            return Err(Finding::Undecided("interrupted".to_owned()));
+        }
         let since = Instant::now();
         for &victim in &victims {
             let ended = match mode {
@@ -203,7 +206,7 @@ pub fn suspend(cluster: &mut Cluster) -> StageResult {
             false => agreement(cluster, &survivors, survivors.len(), since).map(Some),
         };
         if agreed.is_ok() {
-            thread::sleep(pause.saturating_sub(since.elapsed()));
+            cluster.stop.sleep(pause.saturating_sub(since.elapsed()));
         }
         cluster.killed.retain(|server| !victims.contains(server));
         if let Some(agreed) = agreed? {

@@ -1,7 +1,7 @@
 //! Stages for reply format, packet loss, and the commands that report PID, members and statistics.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use violet_client::{Format, Operation, Reply, Status, Value};
 
 use crate::machine;
 use crate::raw_datagram;
-use crate::session::cluster::{Cluster, Finding, StageResult, fail};
+use crate::session::cluster::{Cluster, Finding, Packet, StageResult, fail};
 use crate::session::watch::{self, BadReply};
 use violet_measure::load::{Ask, Call};
 
@@ -20,6 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_millis(100);
 /// The `reply-form` stage is undecided after this many unanswered attempts of one operation.
 const ATTEMPTS_MAX: usize = 5;
+/// The words of the note on a GET that several replicas answer.
+const FAN_OUT: &str = "servers replied, as in the fan-out GET of 2015";
 /// The requests that the `loss` stage sends, without retries.
 const LOSS_PROBES: usize = 500;
 const LOSS_CLIENTS: usize = 8;
@@ -29,7 +31,7 @@ const LOST_REQUESTS_MAX: usize = 32;
 const LOSS_SHARE_MAX_LOOPBACK: f64 = 0.02;
 const LOSS_SHARE_MAX: f64 = 0.1;
 
-/// Checks that each datagram gets exactly one reply with its ID. A protobuf reply must have every field that proto2
+/// Checks that each datagram gets exactly one reply with its ID, or a GET one from each replica. A protobuf reply must have every field that proto2
 /// readers require, and a raw reply nothing after the code except a value.
 pub fn reply_form(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
@@ -47,11 +49,7 @@ pub fn reply_form(cluster: &mut Cluster) -> StageResult {
         for (operation, carries_value) in operations {
             let from = one_form(cluster, server, operation, carries_value)?;
             let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-            let is_listed = cluster
-                .servers
-                .iter()
-                .any(|listed| (listed.ip().to_canonical(), listed.port()) == (from.ip(), from.port()));
-            stranger = stranger.or((!is_listed).then_some((from, cluster.servers[server])));
+            stranger = stranger.or((!is_listed(cluster, from)).then_some((from, cluster.servers[server])));
         }
     }
     if let Some((from, asked)) = stranger {
@@ -81,20 +79,55 @@ fn one_form(
         packet = cluster.packet(operation);
     }
     let what = format!("{} via {}", packet.what, cluster.servers[server]);
-    let [(from, reply)] = replies.as_slice() else {
-        return match replies.len() {
-            0 => Err(Finding::Undecided(format!("{what}: no reply to {ATTEMPTS_MAX} datagrams"))),
-            count => {
-                fail(format!("{what}: {count} replies to one datagram; the 2019 clients accept only one"))
+    match replies.len() {
+        0 => return Err(Finding::Undecided(format!("{what}: no reply to {ATTEMPTS_MAX} datagrams"))),
+        1 => {}
+        count if is_fan_out(cluster, operation, &replies) => {
+            if !cluster.notes.iter().any(|note| note.contains(FAN_OUT)) {
+                cluster.note(format!("{what}: {count} {FAN_OUT}; the 2019 clients accept only one reply"));
             }
-        };
-    };
-    let awaited = cluster.awaited(&packet);
-    let with_defect = |defect| BadReply::with_defect(&awaited, Some(*from), reply, defect);
+        }
+        count => {
+            return fail(format!(
+                "{what}: {count} replies to one datagram; the 2019 clients accept only one"
+            ));
+        }
+    }
+    for (from, reply) in &replies {
+        check_form(cluster, &packet, carries_value, *from, reply)
+            .map_err(|reply| Finding::BadReply(what.clone(), reply))?;
+    }
+    Ok(replies[0].0)
+}
+
+/// Whether several servers have each sent the same reply to a GET, and no grader forbids that.
+fn is_fan_out(cluster: &Cluster, operation: Operation<'_>, replies: &[(SocketAddr, Vec<u8>)]) -> bool {
+    let sources: BTreeSet<SocketAddr> = replies.iter().map(|(from, _)| *from).collect();
+    matches!(operation, Operation::Get { .. })
+        && cluster.overrides.grader.is_none_or(|year| year.format() == Format::Raw)
+        && sources.len() == replies.len()
+        && sources.iter().all(|from| is_listed(cluster, *from))
+        && replies.iter().all(|(_, reply)| *reply == replies[0].1)
+}
+
+fn is_listed(cluster: &Cluster, from: SocketAddr) -> bool {
+    let plain = |address: &SocketAddr| (address.ip().to_canonical(), address.port());
+    cluster.servers.iter().any(|listed| plain(listed) == plain(&from))
+}
+
+fn check_form(
+    cluster: &Cluster,
+    packet: &Packet,
+    carries_value: bool,
+    from: SocketAddr,
+    reply: &[u8],
+) -> Result<(), Box<BadReply>> {
+    let awaited = cluster.awaited(packet);
+    let with_defect = |defect| BadReply::with_defect(&awaited, Some(from), reply, defect);
     let response = decode_response(cluster.format, packet.command, reply);
     let bad_reply = match cluster.format {
         _ if !response.is_ok_and(|response| response.id == packet.id) => {
-            BadReply::new(&awaited, Some(*from), reply)
+            BadReply::new(&awaited, Some(from), reply)
         }
         Format::Protobuf if !raw_datagram::is_readable_by_proto2(reply) => with_defect(
             "the reply omits errCode when it is 0, which breaks clients from before 2021".to_owned(),
@@ -102,9 +135,9 @@ fn one_form(
         Format::Raw if !carries_value && reply.len() != 17 => {
             with_defect(format!("expected a reply of 17 bytes, got {}", reply.len()))
         }
-        Format::Protobuf | Format::Raw => return Ok(*from),
+        Format::Protobuf | Format::Raw => return Ok(()),
     };
-    Err(Finding::BadReply(what, Box::new(bad_reply)))
+    Err(Box::new(bad_reply))
 }
 
 /// Sends health checks without retries, and fails if too large a fraction goes unanswered.

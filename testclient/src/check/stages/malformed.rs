@@ -125,10 +125,14 @@ fn mutations(cluster: &mut Cluster) -> StageResult {
 pub fn raw_puts(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
     let value = cluster.random.bytes(100);
-    let whole = cluster.packet(Operation::Put { key, value: Value { bytes: &value, version: 0 } }).bytes;
-    refused(cluster, &whole[..whole.len() - 1], "a PUT of length 100 with 99 bytes")?;
-    refused(cluster, &whole[..49], "a PUT of 49 bytes, without a length field")?;
-    refused(cluster, &whole[..50], "a PUT of 50 bytes, with half a length field")?;
+    for (bytes, what) in [
+        (51 + value.len() - 1, "a PUT of length 100 with 99 bytes"),
+        (49, "a PUT of 49 bytes, without a length field"),
+        (50, "a PUT of 50 bytes, with half a length field"),
+    ] {
+        let whole = cluster.packet(Operation::Put { key, value: Value { bytes: &value, version: 0 } }).bytes;
+        refused(cluster, &whole[..bytes], what)?;
+    }
     let via = cluster.any();
     cluster.get_nothing(via, key)?;
     padded_put(cluster, key)
@@ -226,11 +230,10 @@ fn bad_checksum(cluster: &mut Cluster) -> StageResult {
 
 fn truncated(cluster: &mut Cluster) -> StageResult {
     let key = cluster.fresh_key();
-    let whole =
-        cluster.packet(Operation::Put { key, value: Value { bytes: b"cut short", version: 1 } }).bytes;
+    let put = Operation::Put { key, value: Value { bytes: b"cut short", version: 1 } };
     let socket = cluster.socket()?;
-    for length in 0..whole.len() {
-        let via = cluster.any();
+    for length in 0..cluster.packet(put).bytes.len() {
+        let (via, whole) = (cluster.any(), cluster.packet(put).bytes);
         send_in_series(
             cluster,
             &socket,

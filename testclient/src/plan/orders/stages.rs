@@ -31,9 +31,8 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
         suspend_seconds: 10,
         capacity_mib: order.capacity_mib,
     };
-    let mut cluster = Cluster::new(order.servers.clone(), format, order.seed, options);
+    let mut cluster = Cluster::new(order.servers.clone(), format, order.seed, options, stop.clone());
     cluster.overrides = order.overrides.clone();
-    cluster.stop = stop.clone();
     let chosen = STAGES.iter().filter(|stage| order.stages.iter().any(|name| name == stage.name));
     if order.removes_keys {
         cluster.wiping = Wiping::Forbidden { keys: None };

@@ -28,6 +28,9 @@ impl Cluster {
         let mut bad_reply = None;
         let ticket = self.watch.sent(server, self.format, &packet.what, &packet.bytes);
         for (attempt, wait) in waits.iter().enumerate() {
+            if self.stop.is_set() {
+                return Err(Finding::Undecided("interrupted".to_owned()));
+            }
             let should_probe = attempt == ATTEMPTS_BEFORE_PROBE && bad_reply.is_none();
             if self.watch.has_deaths() || (should_probe && !self.watch.confirm(&self.live())) {
                 return dead();

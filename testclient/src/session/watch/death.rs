@@ -9,6 +9,7 @@ use violet_client::{Format, Operation};
 
 use super::hex;
 use violet_measure::load::phase::format_name;
+use violet_results::result::Check;
 
 /// Bytes of a datagram that are printed. The JSON result has all of them.
 const BYTES_SHOWN_MAX: usize = 160;
@@ -82,7 +83,7 @@ impl Death {
         let first = self.unanswered.first();
         let after = first.or(self.elsewhere.as_ref()).or(self.previous.as_ref());
         let after = after.map_or(String::new(), |sent| format!(" after {}", sent.what));
-        lines.push(format!("{} is dead{after}: {}", self.address, self.evidence));
+        lines.push(format!("{}{}{after}: {}", self.address, Check::IS_DEAD, self.evidence));
         lines.extend(first.map(|sent| format!("first unanswered request: {}", sent.line())));
         if let more @ 1.. = self.unanswered.len().saturating_sub(1) {
             lines.push(format!("later unanswered requests: {more} (--json FILE records them)"));

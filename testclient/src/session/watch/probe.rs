@@ -2,6 +2,9 @@
 //!
 //! Any reply proves life, whatever its status, and even if it is invalid. Probes are repeated often, so that packet loss is not
 //! taken for silence. A server that ignores the health check is also sent a GET. An ICMP "port unreachable" ends the wait.
+//!
+//! Invariant: every datagram has an ID of its own. A server may cache the client's address with its reply, and share that cache
+//! with other servers.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -56,30 +59,45 @@ pub struct Target {
     pub is_new: bool,
 }
 
-/// The probe datagrams for one format.
+/// Probes servers in one format.
 #[derive(Debug)]
 pub struct Probe {
     format: Format,
-    ids: [MessageId; 2],
-    /// The health check, and the GET.
-    pub datagrams: [Vec<u8>; 2],
+}
+
+/// One request of a probe.
+#[derive(Clone, Debug)]
+pub struct ProbeRequest {
+    id: MessageId,
+    /// Its datagram.
+    pub bytes: Vec<u8>,
 }
 
 impl Probe {
-    /// Encodes probes with fresh IDs.
+    /// A probe in this format.
     pub fn new(format: Format) -> Self {
-        let key = Key::parse(b"violet-testclient probe").expect("the length is legal");
-        let operations = [health_check(format), Operation::Get { key }];
-        let [(check_id, check), (get_id, get)] = operations.map(|operation| {
-            loop {
-                let (id, mut bytes) = (fresh_id(), Vec::new());
-                encode_request(&Request { format, id, operation }, &mut bytes);
-                if !has_high_checksum(&bytes) {
-                    break (id, bytes);
-                }
+        Self { format }
+    }
+
+    /// A health check with a fresh ID.
+    pub fn health_check(&self) -> ProbeRequest {
+        self.request(health_check(self.format))
+    }
+
+    fn get(&self) -> ProbeRequest {
+        self.request(Operation::Get {
+            key: Key::parse(b"violet-testclient probe").expect("the length is legal"),
+        })
+    }
+
+    fn request(&self, operation: Operation<'_>) -> ProbeRequest {
+        loop {
+            let (id, mut bytes) = (fresh_id(), Vec::new());
+            encode_request(&Request { format: self.format, id, operation }, &mut bytes);
+            if !has_high_checksum(&bytes) {
+                return ProbeRequest { id, bytes };
             }
-        });
-        Self { format, ids: [check_id, get_id], datagrams: [check, get] }
+        }
     }
 
     /// Probes the targets until each has an outcome or `patience` has passed.
@@ -102,6 +120,7 @@ impl Probe {
         let mut connected: Vec<Option<UdpSocket>> = targets.iter().map(|_| None).collect();
         let mut lives = vec![Life::Silent; targets.len()];
         let mut bad_replies = vec![0; targets.len()];
+        let mut sent: Vec<Vec<ProbeRequest>> = vec![Vec::new(); targets.len()];
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         // Counting rounds, not time, gives the servers their full chance if this process is paused.
         for round in 0..patience.div_duration_f64(INTERVAL).ceil() as u32 {
@@ -117,8 +136,10 @@ impl Probe {
                     };
                     continue;
                 }
-                for datagram in &self.datagrams[..if round < ROUNDS_WITHOUT_GET { 1 } else { 2 }] {
-                    let _ = sockets[index].send_to(datagram, address);
+                let get = (ROUNDS_WITHOUT_GET <= round).then(|| self.get());
+                for request in std::iter::once(self.health_check()).chain(get) {
+                    let _ = sockets[index].send_to(&request.bytes, address);
+                    sent[index].push(request);
                 }
             }
             let deadline = Instant::now() + INTERVAL;
@@ -126,7 +147,7 @@ impl Probe {
                 if !lives[index].is_inconclusive() {
                     continue;
                 }
-                match self.reply(&sockets[index], deadline, &mut buffer) {
+                match self.reply(&sockets[index], &sent[index], deadline, &mut buffer) {
                     // The first reply is kept, because it answers the health check and not the GET.
                     Some(life @ Life::Garbles(_)) => {
                         bad_replies[index] += 1;
@@ -147,12 +168,18 @@ impl Probe {
         if socket.is_none() {
             *socket = socket_for(address).ok().filter(|socket| socket.connect(address).is_ok());
         }
-        let sent = socket.as_ref().map(|socket| socket.send(&self.datagrams[0]));
+        let sent = socket.as_ref().map(|socket| socket.send(&self.health_check().bytes));
         matches!(sent, Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }
 
-    /// Judges one datagram that is queued or arrives before the deadline.
-    fn reply(&self, socket: &UdpSocket, deadline: Instant, buffer: &mut [u8]) -> Option<Life> {
+    /// Judges one datagram that is queued or arrives before the deadline. `sent` has the requests of this socket.
+    fn reply(
+        &self,
+        socket: &UdpSocket,
+        sent: &[ProbeRequest],
+        deadline: Instant,
+        buffer: &mut [u8],
+    ) -> Option<Life> {
         let left = deadline.saturating_duration_since(Instant::now());
         socket.set_nonblocking(left.is_zero()).ok()?;
         socket.set_read_timeout((!left.is_zero()).then_some(left)).ok()?;
@@ -160,12 +187,15 @@ impl Probe {
         let (format, datagram) = (self.format, &buffer[..bytes]);
         let command = health_check(format).command();
         Some(match decode_response(format, command, datagram) {
-            Ok(response) if self.ids.contains(&response.id) => Life::Answers(response.status),
+            Ok(response) if sent.iter().any(|request| request.id == response.id) => {
+                Life::Answers(response.status)
+            }
             _ => {
-                let index =
-                    usize::from(datagram.windows(size_of::<MessageId>()).any(|id| id == self.ids[1].0));
-                let awaited =
-                    Awaited { format, command, id: Some(self.ids[index]), request: &self.datagrams[index] };
+                let request =
+                    sent.iter().find(|it| datagram.windows(size_of::<MessageId>()).any(|id| id == it.id.0));
+                // A reply without an intact ID is probably the one to the first request.
+                let request = request.or(sent.first())?;
+                let awaited = Awaited { format, command, id: Some(request.id), request: &request.bytes };
                 Life::Garbles(Box::new(BadReply::new(&awaited, Some(from), datagram)))
             }
         })

@@ -19,6 +19,16 @@ const HEIGHT: f64 = 270.0;
 
 /// Renders the percentile charts; empty if no load has latencies.
 pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
+    let charts = charts(loads, caveats);
+    if charts.is_empty() {
+        charts
+    } else {
+        format!("<section><h2>Latency by percentile</h2>{charts}</section>")
+    }
+}
+
+/// The same without a heading.
+pub fn charts(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
     let one = |load: &Load| {
         let latencies = [Kind::Corrected, Kind::Raw].map(|kind| load.latency(None, kind));
         let [corrected, raw] = &latencies;
@@ -33,9 +43,9 @@ pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> Str
     match figures.is_empty() {
         true => String::new(),
         false => format!(
-            "<section><h2>Latency by percentile</h2><p>Corrected latency is measured from the \
+            "<p>Corrected latency is measured from the \
              scheduled send time, which accounts for coordinated omission. Raw latency is measured \
-             from the actual send time.</p><div class=\"many\">{}</div></section>",
+             from the actual send time.</p><div class=\"many\">{}</div>",
             figures.join("")
         ),
     }

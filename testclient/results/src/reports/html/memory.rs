@@ -11,13 +11,19 @@ const HEIGHT: f64 = 170.0;
 pub struct Trace {
     /// The node.
     pub name: String,
-    /// One series of (seconds, MiB) for each start of the node.
-    pub processes: Vec<Vec<(f64, f64)>>,
+    /// Its resident memory: one series for each start of the node.
+    pub processes: Vec<Series>,
+    /// The same for the owners of that memory that are known, at most three.
+    pub owners: Vec<(&'static str, Vec<Series>)>,
 }
+
+/// Points of (seconds, MiB).
+type Series = Vec<(f64, f64)>;
 
 /// The charts, with these spans of seconds shaded.
 pub fn memory_charts(traces: &[Trace], spans: &[(f64, f64)]) -> String {
-    let points = traces.iter().flat_map(|trace| trace.processes.iter().flatten());
+    let owners = traces.iter().flat_map(|trace| &trace.owners).flat_map(|(_, series)| series);
+    let points = traces.iter().flat_map(|trace| &trace.processes).chain(owners).flatten();
     let (end, peak) = points.fold((1.0, 0.0), |(end, peak), (at, mib)| (at.max(end), mib.max(peak)));
     let units = [("hours", 3_600.0), ("minutes", 60.0)];
     let (unit, seconds) =
@@ -34,10 +40,23 @@ pub fn memory_charts(traces: &[Trace], spans: &[(f64, f64)]) -> String {
         }
         panel.y_axis("MiB", label);
         panel.x_axis(unit, &ticks);
-        trace.processes.iter().for_each(|points| panel.curve("l1", &trace.name, points));
+        let owners = ["l3", "l2", "l4"]
+            .into_iter()
+            .zip(&trace.owners)
+            .map(|(class, (name, series))| (class, *name, series));
+        let mut legend = Vec::new();
+        for (class, name, series) in std::iter::once(("l1", "resident", &trace.processes)).chain(owners) {
+            series.iter().for_each(|points| panel.curve(class, name, points));
+            legend.extend((!trace.owners.is_empty()).then_some((class, name)));
+        }
         panel.base();
         let about = format!("Resident memory of {} over time", trace.name);
-        figure(&trace.name, &[], &drawing("memory", "small", (WIDTH, HEIGHT), &about, &[], &panel.body), &[])
+        figure(
+            &trace.name,
+            &legend,
+            &drawing("memory", "small", (WIDTH, HEIGHT), &about, &[], &panel.body),
+            &[],
+        )
     };
     format!(r#"<div class="many">{}</div>"#, traces.iter().map(chart).collect::<String>())
 }

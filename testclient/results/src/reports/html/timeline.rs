@@ -84,11 +84,13 @@ fn events(result: &RunResult) -> String {
             0.0 => String::new(),
             length => format!(" for {}", words::seconds(length)),
         };
+        let servers =
+            if event.servers.is_empty() { String::new() } else { format!(": {}", event.servers.join(", ")) };
         format!(
-            "<li><strong>{}</strong> at {}{length}: {}. {}</li>",
+            "<li><strong>{}</strong> at {}{length}{}. {}</li>",
             escape(&event.kind),
             words::seconds(event.at_seconds),
-            escape(&event.servers.join(", ")),
+            escape(&servers),
             escape(&event.outcome)
         )
     };
