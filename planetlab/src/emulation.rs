@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::faults::Applied;
 use crate::files;
 use crate::inventory::{Host, Inventory};
 
@@ -13,6 +14,8 @@ use crate::inventory::{Host, Inventory};
 pub struct Emulation {
     /// The network's definition, and the changes in force.
     pub network: String,
+    /// The commands that it has applied so far.
+    pub applied: Vec<Applied>,
     /// `None` if the emulator did not answer.
     counters: Option<Counters>,
 }
@@ -27,12 +30,25 @@ struct Counters {
     device_drops: u64,
 }
 
+/// The directory of a trial's emulator, beside the trial's inventory.
+pub const TRIAL_DIRECTORY: &str = "world";
+
+/// The directory of the emulator that has started this process, which passes it in a variable.
+pub fn enclosing_directory() -> Option<PathBuf> {
+    std::env::var_os("VIOLET_TESTBED_DIR").map(PathBuf::from)
+}
+
+/// The control socket of the emulator that has this directory, if one runs there.
+pub fn control_socket(directory: &Path) -> Option<PathBuf> {
+    let world: Value = files::read_json(&directory.join(violet_world::DESCRIPTION)).ok()?;
+    Some(PathBuf::from(world["control"].as_str()?)).filter(|socket| socket.exists())
+}
+
 impl Emulation {
     /// Asks the emulator. Returns `None` if the hosts are real.
     pub fn read(inventory: &Inventory) -> Option<Self> {
-        // `emulate` passes its directory in this variable. A trial keeps that directory beside the inventory.
-        let named = std::env::var_os("VIOLET_TESTBED_DIR").map(PathBuf::from);
-        let mut directories = named.into_iter().chain([inventory.path.with_file_name("world")]);
+        let mut directories =
+            enclosing_directory().into_iter().chain([inventory.path.with_file_name(TRIAL_DIRECTORY)]);
         directories.find_map(|directory| Self::read_in(&directory, &inventory.hosts))
     }
 
@@ -46,7 +62,8 @@ impl Emulation {
         let mut network = vec![world["network"].as_str().unwrap_or("no description")];
         network.extend(shown["in force"].as_array().into_iter().flatten().filter_map(Value::as_str));
         let counters = ask("stats").and_then(|stats| serde_json::from_value(stats).ok());
-        Some(Self { network: network.join("; "), counters })
+        let applied = Vec::deserialize(&shown["applied"]).unwrap_or_default();
+        Some(Self { network: network.join("; "), applied, counters })
     }
 
     /// Whether the emulator's p99 lag exceeded its limit between two readings. A packet that it missed counts as late.

@@ -1,5 +1,7 @@
-//! Each node's resident memory over time. Its supervisor samples `/proc` into a file on the host, which costs the node
-//! and the network nothing. `run`, `latency` and `logs` copy a summary to `DIR/memory/`, for the report.
+//! Each node's resident memory over time, and its owners. The node's supervisor samples `/proc` into a file on the host.
+//! `run`, `latency` and `logs` copy a summary to `DIR/memory/`, for the report.
+//!
+//! Only the node knows the owners. Its replies count as its traffic, so the supervisor asks only when the memory has changed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use violet_client::overview::MemoryOwners;
 
 use crate::inventory::Host;
 use crate::remote::Fleet;
@@ -16,6 +19,9 @@ use crate::{files, when};
 
 /// The time between two samples.
 pub const INTERVAL: Duration = Duration::from_secs(2);
+/// The node is asked for the owners when its resident memory has changed by this share, and at least every so many samples.
+const CHANGE_SHARE: f64 = 0.02;
+const SAMPLES_PER_QUESTION_MAX: u32 = 30;
 /// A summary has at most this many samples, which is more than a chart has pixels.
 pub const SAMPLES_MAX: usize = 600;
 /// The name of the subdirectory for samples (on a host) and for summaries (locally).
@@ -36,6 +42,9 @@ pub struct Sample {
     pub pid: i32,
     /// The resident set size.
     pub mib: f64,
+    /// The MiB of each of [`MemoryOwners::NAMES`], as the node has last reported them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owners: Option<[f64; 3]>,
 }
 
 /// What `on-host memory` prints.
@@ -54,22 +63,30 @@ pub fn resident_mib(pid: i32) -> Option<f64> {
     Some(kib / 1024.0)
 }
 
-/// Samples a node until it ends.
-pub fn record(node_dir: &Path, pid: i32) {
-    loop {
+/// Samples a node until it ends. `ask` asks it for the owners.
+pub fn record(node_dir: &Path, pid: i32, mut ask: impl FnMut() -> Option<MemoryOwners>) {
+    let (mut owners, mut asked_at_mib) = (None, 0.0);
+    for number in (0..SAMPLES_PER_QUESTION_MAX).cycle() {
         std::thread::sleep(INTERVAL);
         let Some(mib) = resident_mib(pid) else { return };
+        let unix_seconds = when::now_unix_seconds();
+        if (number == 0 || CHANGE_SHARE * mib < (mib - asked_at_mib).abs())
+            && let Some(MemoryOwners(bytes)) = ask()
+        {
+            (owners, asked_at_mib) = (Some(bytes.map(|bytes| bytes as f64 / 1_048_576.0)), mib);
+        }
         // On a full disk the sample is lost, and the node goes on.
-        drop(append(node_dir, Sample { unix_seconds: when::now_unix_seconds(), pid, mib }));
+        drop(append(node_dir, Sample { unix_seconds, pid, mib, owners }));
     }
 }
 
-fn append(node_dir: &Path, Sample { unix_seconds, pid, mib }: Sample) -> io::Result<()> {
+fn append(node_dir: &Path, Sample { unix_seconds, pid, mib, owners }: Sample) -> io::Result<()> {
     let directory = node_dir.join(DIRECTORY);
     fs::create_dir_all(&directory)?;
     let [previous, current] = FILES.map(|name| directory.join(name));
     let mut file = fs::OpenOptions::new().append(true).create(true).open(&current)?;
-    file.write_all(format!("{unix_seconds} {pid} {mib:.2}\n").as_bytes())?;
+    let owners: String = owners.into_iter().flatten().map(|mib| format!(" {mib:.2}")).collect();
+    file.write_all(format!("{unix_seconds} {pid} {mib:.2}{owners}\n").as_bytes())?;
     if file.metadata()?.len() < FILE_BYTES_MAX { Ok(()) } else { fs::rename(current, previous) }
 }
 
@@ -79,10 +96,16 @@ pub fn summary(node_dir: &Path) -> Summary {
         .map(|name| fs::read_to_string(node_dir.join(DIRECTORY).join(name)).unwrap_or_default())
         .concat();
     let parse = |line: &str| {
-        let [time, pid, mib] = line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        Some(Sample { unix_seconds: time.parse().ok()?, pid: pid.parse().ok()?, mib: mib.parse().ok()? })
+        let words: Vec<&str> = line.strip_suffix('\n')?.split(' ').collect();
+        let ([time, pid, mib], owners) = words.split_first_chunk()?;
+        let owners: Vec<f64> = owners.iter().map(|mib| mib.parse().ok()).collect::<Option<_>>()?;
+        let owners = owners.try_into().ok();
+        Some(Sample {
+            unix_seconds: time.parse().ok()?,
+            pid: pid.parse().ok()?,
+            mib: mib.parse().ok()?,
+            owners,
+        })
     };
     let all: Vec<Sample> = text.split_inclusive('\n').filter_map(parse).collect();
     let stretches = all.chunks(all.len().div_ceil(SAMPLES_MAX).max(1));
@@ -127,9 +150,10 @@ mod tests {
         assert_eq!(summary(node.path()).samples, []);
         let (current, line) = (node.path().join("memory/current"), "1796096700 1234567 20.00\n");
         files::write(&current, line.repeat(FILE_BYTES_MAX as usize / line.len()).as_bytes()).unwrap();
-        let peak = Sample { unix_seconds: 1_796_096_702, pid: 1_234_567, mib: 90.0 };
+        let peak =
+            Sample { unix_seconds: 1_796_096_702, pid: 1_234_567, mib: 90.0, owners: Some([70.0, 7.5, 0.0]) };
         append(node.path(), peak).unwrap();
-        append(node.path(), Sample { mib: 20.0, ..peak }).unwrap();
+        append(node.path(), Sample { mib: 20.0, owners: None, ..peak }).unwrap();
         assert_eq!(fs::read(current).unwrap().len(), line.len());
         let samples = summary(node.path()).samples;
         assert!(samples.len() <= SAMPLES_MAX && samples.contains(&peak));

@@ -15,6 +15,7 @@ mod method;
 mod outcome;
 pub mod overview;
 mod results;
+mod runs;
 mod sweeps;
 mod tables;
 mod traffic;
@@ -45,25 +46,29 @@ pub struct Report {
     pub about: String,
     /// What stands out, in sentences.
     pub findings: Vec<String>,
+    /// The loads, sweeps, runs and latencies, and then the hosts.
+    pub results: Vec<Charted>,
     /// How the figures were measured.
     pub method: Vec<method::Entry>,
-    /// What operations cost in latency and traffic.
-    pub costs: Vec<Table>,
-    /// Sweeps, injected faults and memory.
-    pub charted: Vec<Charted>,
-    /// The tables of hosts and runs.
-    pub tables: Vec<Table>,
+    /// The nodes' memory over time.
+    pub memory: Option<Charted>,
     /// What could not be read, runs that failed, checks that did not hold.
     pub faults: Vec<String>,
 }
 
-/// A section with charts.
+/// A section, with any charts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Charted {
     /// Its heading and figures.
     pub table: Table,
     /// The charts, as HTML.
     pub chart: String,
+}
+
+impl From<Table> for Charted {
+    fn from(table: Table) -> Self {
+        Self { table, chart: String::new() }
+    }
 }
 
 /// What a report is made of.
@@ -90,28 +95,29 @@ impl Report {
     pub fn new(sources: Sources, faults: Vec<String>) -> Self {
         let Sources { probes, runs, results, latencies, journal, .. } = sources;
         let latest = probes.last();
-        let mut all: Vec<Table> = latest.map(tables::round_trips).into_iter().collect();
-        all.extend(tables::of_nodes(latest, results));
-        all.extend(loads::tables(results));
-        let findings =
-            all.iter().filter(|table| !table.finding.is_empty() && !table.finding.starts_with('*'));
+        let mut hosts: Vec<Table> = latest.map(tables::round_trips).into_iter().collect();
+        hosts.extend(tables::of_nodes(latest, results));
+        let loads = loads::tables(results);
+        let findings = hosts.iter().chain(&loads).map(|table| table.finding.clone());
+        let findings = findings.filter(|finding| !finding.is_empty() && !finding.starts_with('*')).collect();
         let (verdict, faults) = outcome::of(sources, faults);
         let traffic = journal.into_iter().flat_map(traffic::tables);
-        let memory = sources.memory.and_then(|traces| memory::section(traces, results));
+        let charted = sweeps::sections(results).into_iter().chain(runs::sections(results));
+        let rest = latencies.iter().flat_map(latency::tables).chain(traffic).chain(hosts);
         Self {
             title: format!("Violet multi-site report{}", method::network_kind(sources)),
             method: method::entries(sources),
             verdict,
             about: about(probes, runs, results),
-            findings: findings.map(|table| table.finding.clone()).collect(),
+            findings,
             faults,
-            costs: latencies.iter().flat_map(latency::tables).chain(traffic).collect(),
-            charted: sweeps::sections(results)
+            results: loads
                 .into_iter()
-                .chain(faults::timelines(results))
-                .chain(memory)
+                .map(Charted::from)
+                .chain(charted)
+                .chain(rest.map(Charted::from))
                 .collect(),
-            tables: all,
+            memory: sources.memory.and_then(|traces| memory::section(traces, results)),
         }
     }
 }
@@ -139,7 +145,7 @@ fn about(probes: &[Probe], runs: &[Run], results: &[Measured]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use violet_results::result::Check;
     use violet_results::verdict::Tone;
 
@@ -147,6 +153,11 @@ mod tests {
     use super::*;
     use crate::campaign::record::Ending;
     use crate::probe::samples::probe;
+
+    /// A run with this outcome.
+    pub fn some_run(ending: Ending) -> Run {
+        run_of(&sample("eu", 1, 1.0, 0), ending)
+    }
 
     #[test]
     fn a_report_holds_the_map_the_nodes_the_hours_and_what_failed() {
@@ -161,8 +172,14 @@ mod tests {
             report.about,
             "1 probe, 1 run with 1 result, 1970-01-12 13:46 UTC to 1970-01-12 13:51 UTC."
         );
-        let titles: Vec<&str> = report.tables.iter().map(|table| table.title.as_str()).collect();
-        let expected = ["RTT between hosts, in milliseconds", "Nodes", "Without one node", "Loads of grid"];
+        let titles: Vec<&str> = report.results.iter().map(|it| it.table.title.as_str()).collect();
+        let expected = [
+            "Loads of grid",
+            "Run of grid from fra (eu)",
+            "RTT between hosts, in milliseconds",
+            "Nodes",
+            "Without one node",
+        ];
         assert_eq!(titles, expected);
         assert_eq!(report.findings, ["Without h2: worst RTT 10.0 ms instead of 90.0 ms."]);
         assert_eq!(report.verdict.tone, Tone::Bad);

@@ -10,8 +10,9 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::emulation::Emulation;
+use crate::faults::{self, Applied};
 use crate::inventory::{Host, Inventory};
-use crate::remote::Fleet;
+use crate::remote::{Fleet, SHORT_DEADLINE};
 use crate::{files, when};
 
 /// The conditions of one measurement.
@@ -27,6 +28,15 @@ pub struct Setup {
     /// Whether the emulator added noticeable delay of its own during the measurement.
     #[serde(default)]
     pub is_emulator_limited: bool,
+    /// When the measurement started. Files of earlier releases have 0.
+    #[serde(default)]
+    pub unix_seconds: f64,
+    /// What was applied through the testbed since then, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<Applied>,
+    /// By how many seconds each load host's clock was ahead of the one that timed the faults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub clocks_ahead: BTreeMap<String, f64>,
     /// The emulator's state at the start.
     #[serde(skip)]
     pub emulator: Option<Emulation>,
@@ -74,11 +84,18 @@ impl Setup {
         let hosts = answers.into_iter().filter_map(|(host, answer)| Some((host.name.clone(), answer.ok()?)));
         let emulator = Emulation::read(inventory);
         let emulation = emulator.as_ref().map(|it| it.network.clone());
-        Self { emulation, hosts: hosts.collect(), emulator, ..Self::default() }
+        Self {
+            emulation,
+            hosts: hosts.collect(),
+            emulator,
+            unix_seconds: when::now_precisely(),
+            ..Self::default()
+        }
     }
 
     /// Records what has changed between this setup and `end`, which was gathered after the measurement.
-    pub fn finish(&mut self, end: &Self) {
+    pub fn finish(&mut self, end: &Self, directory: &Path) {
+        self.add_faults(end.emulator.as_ref(), directory);
         // If no host answers, it is this machine that is disconnected.
         if !end.hosts.is_empty() {
             let lost = self.hosts.keys().filter(|name| self.node(name).is_some() && end.node(name).is_none());
@@ -86,11 +103,30 @@ impl Setup {
         }
         if let Some((before, after)) = self.emulator.as_ref().zip(end.emulator.as_ref()) {
             self.is_emulator_limited = after.was_limited_since(before);
-            if before.network != after.network {
-                let change =
-                    after.network.strip_prefix(&format!("{}; ", before.network)).unwrap_or(&after.network);
-                self.emulation = Some(format!("{}; later {change}", before.network));
-            }
+        }
+    }
+
+    /// Records the faults since the start. `emulator` is a reading from after the measurement.
+    pub fn add_faults(&mut self, emulator: Option<&Emulation>, directory: &Path) {
+        let mut all = faults::recorded(directory);
+        all.extend(emulator.iter().flat_map(|it| it.applied.iter().cloned()));
+        // An emulator that has ended tells nothing, so what is known stays.
+        all.append(&mut self.faults);
+        all.retain(|fault| 0.0 < self.unix_seconds && self.unix_seconds < fault.unix_seconds);
+        all.sort_by(|a, b| a.unix_seconds.total_cmp(&b.unix_seconds));
+        // JSON may change the last bit of a time.
+        all.dedup_by(|a, b| a.command == b.command && (a.unix_seconds - b.unix_seconds).abs() < 1e-5);
+        self.faults = all;
+    }
+
+    /// Measures the clocks of a run's load hosts, if there are faults to place on their timelines.
+    pub fn add_clocks(&mut self, fleet: &Fleet, hosts: &[&Host]) {
+        if !self.faults.is_empty() {
+            let clocks = fleet.on_all(hosts, hosts.len(), |host| fleet.clock_offset(host, SHORT_DEADLINE));
+            let known = clocks
+                .into_iter()
+                .filter_map(|(host, clock)| Some((host.name.clone(), clock.ok()?.ahead_seconds)));
+            self.clocks_ahead.extend(known);
         }
     }
 
@@ -145,9 +181,28 @@ mod tests {
             }
         };
         let mut start = setup(&[("a", true), ("b", true), ("c", true), ("idle", false)]);
-        start.finish(&setup(&[]));
+        start.finish(&setup(&[]), Path::new("none"));
         assert!(start.lost.is_empty());
-        start.finish(&setup(&[("a", true), ("b", false)]));
+        start.finish(&setup(&[("a", true), ("b", false)]), Path::new("none"));
         assert_eq!(start.lost, ["b", "c"]);
+    }
+
+    #[test]
+    fn a_fault_that_has_healed_is_recorded_once_and_an_earlier_one_is_not() {
+        let fault = |command: &str, unix_seconds, until_unix_seconds| Applied {
+            command: command.into(),
+            unix_seconds,
+            until_unix_seconds,
+        };
+        let reading = |until| {
+            let mut emulator = Emulation::default();
+            emulator.applied = vec![fault("isolate n1", 9.0, None), fault("pause n2", 11.0, until)];
+            emulator
+        };
+        let mut setup = Setup { unix_seconds: 10.0, ..Setup::default() };
+        for emulator in [Some(reading(None)), Some(reading(Some(14.0))), None] {
+            setup.add_faults(emulator.as_ref(), Path::new("none"));
+        }
+        assert_eq!(setup.faults, [fault("pause n2", 11.0, Some(14.0))]);
     }
 }

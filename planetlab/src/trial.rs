@@ -111,7 +111,7 @@ impl Trial {
 
     /// The emulator's directory.
     fn world(&self) -> PathBuf {
-        self.dir.join("world")
+        self.dir.join(crate::emulation::TRIAL_DIRECTORY)
     }
 }
 

@@ -10,6 +10,11 @@ pub fn now_unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs()
 }
 
+/// The same with its fraction.
+pub fn now_precisely() -> f64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs_f64()
+}
+
 /// Formats a timestamp for a file name: `20261201-034500`.
 pub fn in_name(unix_seconds: u64) -> String {
     format(unix_seconds, "%Y%m%d-%H%M%S")

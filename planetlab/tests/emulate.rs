@@ -57,6 +57,16 @@ fn names(record: &Value) -> Vec<PathBuf> {
 
 #[test]
 #[ignore = "needs root"]
+fn control_finds_the_emulator_of_its_shell_and_a_healed_fault_is_remembered_needs_root() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let script = r#"cd / && "$0" control isolate n1 && "$0" control heal && "$0" control show"#;
+    let output = testbed(&["emulate", "--nodes", "3", "--", "sh", "-c", script, PROGRAM], directory.path());
+    assert!(output.status.success(), "{}", error(&output));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("isolate n1"), "{output:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn what_a_killed_run_leaves_is_removed_by_its_record_and_a_second_run_is_refused_by_name_needs_root() {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut child, pid, record) = start(directory.path());

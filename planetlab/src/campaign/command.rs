@@ -166,7 +166,8 @@ impl Campaign {
         }
         run.save(&self.directory)?;
         let end = Setup::gather(fleet, &self.inventory, self.at_once);
-        setup.finish(&end);
+        setup.finish(&end, &self.directory);
+        setup.add_clocks(fleet, turns);
         setup.save(&self.directory, Subject::Run(&run.id))?;
         memory::fetch(fleet, &end.reached(&self.inventory), self.at_once, &self.directory)?;
         run_memory::save(&self.directory, &run)?;

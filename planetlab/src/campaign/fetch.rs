@@ -12,8 +12,10 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use super::command::{is_good, keep, tell};
 use super::on_host;
 use super::record::{Ending, Run};
+use crate::emulation::Emulation;
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, owner, print_failures};
+use crate::setup::{Setup, Subject};
 
 /// Defines the `fetch` subcommand.
 pub fn command() -> Command {
@@ -56,12 +58,15 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     }
     let runs = match is_named {
         true => names.iter().map(|name| Run::load(&directory, name)).collect::<Result<Vec<Run>>>()?,
-        false => Run::load_all(&directory)?.into_iter().filter(is_open).collect(),
+        false => Run::load_all(&directory)?.into_iter().filter(Run::is_open).collect(),
     };
     if !is_named && runs.is_empty() {
         println!("Nothing to fetch: every run in {} has a known outcome.", directory.display());
     }
     for mut run in runs {
+        if run.is_open() {
+            add_faults(&fleet, &inventory, &directory, &run)?;
+        }
         fetch(&fleet, &inventory, &directory, &mut run)?;
         run.save(&directory)?;
         tell(&directory, &run);
@@ -70,8 +75,15 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     Ok(ExitCode::from(u8::from(!all_good)))
 }
 
-fn is_open(run: &Run) -> bool {
-    run.from.iter().any(|from| from.ending == Ending::Open)
+/// Adds the faults that were applied after the command that started the run had lost contact.
+fn add_faults(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &Run) -> Result<()> {
+    let Some(mut setup) = Setup::load(directory, Subject::Run(&run.id))? else { return Ok(()) };
+    setup.add_faults(Emulation::read(inventory).as_ref(), directory);
+    setup.add_clocks(
+        fleet,
+        &run.from.iter().filter_map(|from| inventory.host(&from.name)).collect::<Vec<_>>(),
+    );
+    setup.save(directory, Subject::Run(&run.id))
 }
 
 /// Stops the named runs on all hosts. Returns whether that succeeded on every host.

@@ -40,7 +40,7 @@ pub struct Run {
     /// directed them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub agents: BTreeMap<String, SocketAddr>,
-    /// The fault that a trial injected into it.
+    /// The fault that a trial of an earlier release injected into it. Other faults are in its [`Setup`](crate::setup::Setup).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<Event>,
     /// The start time of the sweep that it is a part of.
@@ -107,6 +107,11 @@ impl Ending {
 }
 
 impl Run {
+    /// Whether it may still be in progress on any host.
+    pub fn is_open(&self) -> bool {
+        self.from.iter().any(|from| from.ending == Ending::Open)
+    }
+
     /// Where this run is kept below a directory.
     pub fn folder(&self, directory: &Path) -> PathBuf {
         folder(directory, &self.id)

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use violet_world::control;
 
 use crate::emulate::clean::directory_argument;
+use crate::emulation;
 
 /// Defines the `control` subcommand.
 pub fn command() -> Command {
@@ -41,10 +43,22 @@ pub fn control_argument() -> Arg {
         .help("The control socket [default: DIR/control]")
 }
 
+/// The socket of the emulator whose shell this is, unless `--dir` is given. Otherwise it is that of the emulator or the
+/// trial in `--dir`.
+fn find_socket(matches: &ArgMatches) -> PathBuf {
+    let directory: &PathBuf = matches.get_one("dir").expect("has a default");
+    let is_given = matches.value_source("dir") != Some(ValueSource::DefaultValue);
+    let enclosing =
+        emulation::enclosing_directory().filter(|_| !is_given).and_then(|it| emulation::control_socket(&it));
+    let own = directory.join("control");
+    let of_trial =
+        || emulation::control_socket(&directory.join(emulation::TRIAL_DIRECTORY)).filter(|_| !own.exists());
+    enclosing.or_else(of_trial).unwrap_or(own)
+}
+
 /// Runs `control`.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
-    let directory: &PathBuf = matches.get_one("dir").expect("has a default");
-    let socket = matches.get_one("control").cloned().unwrap_or_else(|| directory.join("control"));
+    let socket = matches.get_one("control").cloned().unwrap_or_else(|| find_socket(matches));
     let mut words: Vec<String> = matches.get_many("command").expect("is required").cloned().collect();
     // The emulator may have another working directory.
     if let [first, _, file] = &mut words[..]

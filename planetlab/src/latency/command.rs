@@ -70,7 +70,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         let directory = inventory::local_dir(matches);
         let file = survey.measurement.save(&directory)?;
         let end = Setup::gather(&survey.agents.fleet, &inventory, at_once);
-        setup.finish(&end);
+        setup.finish(&end, &directory);
         setup.save(&directory, Subject::Latency(survey.measurement.started_unix_seconds))?;
         memory::fetch(&survey.agents.fleet, &end.reached(&inventory), at_once, &directory)?;
         println!("Saved to {}; 'violet-testbed report' shows it", file.display());

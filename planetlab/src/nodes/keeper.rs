@@ -11,6 +11,7 @@
 //! A final `end` line records how the node exited, so that a crash shows in the log. The keeper never restarts a node,
 //! because one that a test has killed must stay down.
 
+use crate::when::now_precisely;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
@@ -20,8 +21,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
-use std::time::{SystemTime, UNIX_EPOCH};
 use violet_cli_support::process::Status;
+use violet_client::overview::{self, MemoryOwners};
 
 /// Longer output lines are split into several log lines.
 const LINE_BYTES_MAX: u64 = 16 * 1024;
@@ -127,11 +128,6 @@ pub fn boot() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
-/// Seconds since 1970 by this machine's clock.
-pub fn now() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
-}
-
 /// Writes a file with mode 0600, atomically by renaming a temporary one.
 pub fn write_private(path: &Path, contents: &[u8]) -> Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
@@ -176,7 +172,7 @@ fn run_node(
         signal_hook::flag::register(signal, Arc::new(AtomicBool::new(false)))?;
     }
     let release = std::fs::canonicalize(dir.join("current")).context("current")?;
-    let since = now();
+    let since = now_precisely();
     let mut node = Command::new(release.join("violet"))
         .args(arguments)
         .current_dir(&paths.node)
@@ -210,8 +206,13 @@ fn run_node(
         return Err(failure);
     }
     let node_dir = paths.node.clone();
+    let mut own = listen.parse().ok().map(|address| super::on_host::own_client(address, paths));
+    let owners = move || {
+        let (client, address) = own.as_mut()?;
+        MemoryOwners::parse(&serde_json::from_str(&overview::ask(client, &[*address]).pop()??.stats).ok()?)
+    };
     // The sampler thread is not joined; it ends with the node or with this process.
-    std::thread::spawn(move || crate::memory::record(&node_dir, child));
+    std::thread::spawn(move || crate::memory::record(&node_dir, child, owners));
     let status = node.wait()?;
     for reader in readers {
         drop(reader.join());
@@ -244,7 +245,7 @@ struct Log(Arc<Mutex<File>>);
 impl Log {
     /// Writes one line. When the disk is full it is lost; the node goes on.
     fn write(&self, source: &str, line: &[u8]) {
-        let mut text = format!("{:.6} {source} ", now()).into_bytes();
+        let mut text = format!("{:.6} {source} ", now_precisely()).into_bytes();
         text.extend(line);
         text.push(b'\n');
         let mut file = self.0.lock().expect("no thread panics while it holds the lock");

@@ -3,8 +3,9 @@
 //! `keep` is the node's supervisor ([`super::keeper`]); the others read and print JSON. Processes are identified by PID
 //! and start time, and never killed by name.
 
-use super::keeper::{Paths, PidFile, Process, keep, now, write_private};
+use super::keeper::{Paths, PidFile, Process, keep, write_private};
 use crate::memory;
+use crate::when::now_precisely;
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use nix::sys::signal::{Signal, killpg};
@@ -165,7 +166,7 @@ fn start(dir: &Path, is_restart: bool) -> Result<Started> {
             "already running: process {}, started by {} {:.0} s ago; 'stop' or 'restart' it",
             file.node.pid,
             file.owner,
-            now() - file.since
+            now_precisely() - file.since
         );
     }
     let builder = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&paths.node);
@@ -320,7 +321,7 @@ fn status(dir: &Path) -> Result<Status> {
     }
     if is_running {
         status.pid = Some(file.node.pid);
-        status.uptime_seconds = Some(now() - file.since);
+        status.uptime_seconds = Some(now_precisely() - file.since);
         status.memory_mib = memory::resident_mib(file.node.pid);
         if let Ok(address) = file.listen.parse() {
             ask(address, &paths, &mut status);
@@ -341,19 +342,8 @@ fn last_error(paths: &Paths, since: f64) -> Option<String> {
 }
 
 /// Asks the node for its members and counters. The cluster key passes every access check.
-fn ask(mut address: SocketAddr, paths: &Paths, status: &mut Status) {
-    if address.ip().is_unspecified() {
-        address.set_ip(if address.is_ipv4() {
-            Ipv4Addr::LOCALHOST.into()
-        } else {
-            Ipv6Addr::LOCALHOST.into()
-        });
-    }
-    let client = Client::new(vec![address]).expect("the list has a server");
-    let mut client = client.with_format(Format::Raw);
-    if let Ok(key) = key::read(&paths.key()) {
-        client = client.with_cluster_key(&key);
-    }
+fn ask(address: SocketAddr, paths: &Paths, status: &mut Status) {
+    let (mut client, address) = own_client(address, paths);
     let mut poll = |operation| {
         let reply = client.poll(&[address], operation).pop()?.ok()?.reply;
         reply.text().filter(|_| reply.status == violet_client::Status::Success)
@@ -376,6 +366,22 @@ fn ask(mut address: SocketAddr, paths: &Paths, status: &mut Status) {
                 && count("/repair/unsettled") == Some(0),
         );
     }
+}
+
+/// A client of the node on this host, which listens on `address`, and the address to ask.
+pub(super) fn own_client(mut address: SocketAddr, paths: &Paths) -> (Client, SocketAddr) {
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    let mut client = Client::new(vec![address]).expect("the list has a server").with_format(Format::Raw);
+    if let Ok(key) = key::read(&paths.key()) {
+        client = client.with_cluster_key(&key);
+    }
+    (client, address)
 }
 
 #[cfg(test)]

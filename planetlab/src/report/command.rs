@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
+use violet_results::reports::{self, Outputs};
 
 use super::{Report, Sources, html, markdown, outcome, results};
 use crate::campaign::record::Run;
@@ -20,13 +21,17 @@ pub fn command() -> Command {
         Arg::new(name).long(name).value_name("file").help(help).value_parser(value_parser!(PathBuf))
     };
     Command::new("report")
-        .about("Write a self-contained HTML report of all saved probes and runs")
+        .about("Write a self-contained HTML report of all saved probes and runs, and CSV files")
         .arg(
             file("dir", "Directory of saved probes and runs.")
                 .value_name("directory")
                 .default_value(".violet/testbed"),
         )
         .arg(file("html", "HTML output file [default: report.html in the directory]."))
+        .arg(
+            file("csv", "Directory for the CSV files [default: csv beside the HTML file].")
+                .value_name("directory"),
+        )
         .arg(file("markdown", "Also write the report as Markdown."))
         .arg(
             Arg::new("run")
@@ -82,6 +87,13 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     write(&page, &html::page(&report))?;
     if let Some(file) = matches.get_one::<PathBuf>("markdown") {
         write(file, &markdown::text(&report))?;
+    }
+    if !measured.is_empty() {
+        let csv = matches.get_one::<PathBuf>("csv").cloned().unwrap_or_else(|| page.with_file_name("csv"));
+        let named: Vec<_> =
+            measured.into_iter().map(|it| (format!("{} from {}", it.run, it.from.name), it.result)).collect();
+        reports::write(&Outputs { csv: Some(csv.clone()), ..Outputs::default() }, &named)?;
+        println!("Written to {}", csv.display());
     }
     println!("{}", report.verdict);
     report.findings.iter().for_each(|finding| println!("{finding}"));

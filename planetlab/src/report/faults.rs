@@ -1,59 +1,79 @@
-//! Goodput and latency through each injected fault: a table of the periods around it, and the test client's chart.
+//! Places the faults of a run on its timeline, and tabulates goodput and latency before, during and after them.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use violet_results::reports::timeline_chart;
 use violet_results::result::{Event, Phase, RunResult, Second};
 use violet_results::words;
 
-use super::Charted;
 use super::results::Measured;
-use super::tables::{Cell, Table};
-use crate::inventory::label;
+use super::tables::Cell;
+use crate::faults::Applied;
 use crate::probe::table::median;
+use crate::setup::Setup;
 
 /// A request that is sent this long before a fault may still be in flight when it begins.
 const IN_FLIGHT_SECONDS: f64 = 1.0;
 
-/// A section for each plan whose latest run had an injected fault.
-pub fn timelines(results: &[Measured]) -> Vec<Charted> {
-    let latest: BTreeMap<_, _> = results.iter().map(|measured| (&measured.plan, measured)).collect();
-    latest.into_values().filter_map(timeline).collect()
+/// The headings of [`periods`].
+pub const HEAD: [&str; 9] =
+    ["period", "seconds", "requests", "offered", "goodput", "timed out", "wrong", "p50", "p99"];
+/// How to read [`periods`].
+pub const ABOUT: &str = "The table counts a request where it was first sent, if the result records that, and the chart where it \
+                         ended. Its seconds count from the start of the load. The period of the faults includes the requests \
+                         in flight at its start. p50 is that of the median second, and p99 that of the worst.";
+
+/// The faults during the result of a load host: as events on its timeline, and as commands.
+pub fn during(result: &RunResult, setup: &Setup, host: &str) -> (Vec<Event>, Vec<String>) {
+    // An older test client records only the whole second of its start.
+    let ends = result.phases.iter().map(|phase| phase.at_seconds + phase.window_seconds);
+    let rough = (result.started_unix_seconds as f64 + 0.5, ends.fold(0.0, f64::max) + 1.0);
+    let (start, length) = result.span.map_or(rough, |span| (span.from_unix_seconds, span.seconds));
+    let start = start - setup.clocks_ahead.get(host).unwrap_or(&0.0);
+    let span = |fault: &Applied| {
+        (fault.unix_seconds - start, fault.until_unix_seconds.map_or(f64::INFINITY, |it| it - start))
+    };
+    let faults: Vec<&Applied> =
+        setup.faults.iter().filter(|it| span(it).0 < length && 0.0 <= span(it).1).collect();
+    // The end of a fault's band already shows the command that undid it.
+    let undoes = |later: &Applied, earlier: &Applied| {
+        earlier.unix_seconds < later.unix_seconds && earlier.until_unix_seconds == Some(later.unix_seconds)
+    };
+    let event = |fault: &&Applied| {
+        let (from, until) = (span(fault).0.max(0.0), span(fault).1);
+        let outcome = match faults.iter().find(|later| undoes(later, fault)) {
+            Some(later) => format!("Undone by \"{}\".", later.command),
+            None if length < until => "It lasted beyond the end of the run.".to_owned(),
+            None => String::new(),
+        };
+        let kind = fault.command.clone();
+        Event { at_seconds: from, for_seconds: until.min(length) - from, kind, servers: Vec::new(), outcome }
+    };
+    let drawn = faults.iter().filter(|later| !faults.iter().any(|earlier| undoes(later, earlier)));
+    (drawn.map(event).collect(), faults.iter().map(|fault| fault.command.clone()).collect())
 }
 
-fn timeline(measured: &Measured) -> Option<Charted> {
-    let (fault, result) = (measured.fault.as_ref()?, &measured.result);
-    let load = result.phases.iter().rfind(|phase| phase.at_seconds <= fault.at_seconds)?;
-    let fault = Event { at_seconds: fault.at_seconds - load.at_seconds, ..fault.clone() };
-    let begin = (fault.at_seconds - IN_FLIGHT_SECONDS).floor() as u64;
-    let (end, last) =
-        ((fault.at_seconds + fault.for_seconds).ceil() as u64, load.window_seconds.round() as u64);
+/// The rows of each load that a fault has reached.
+pub fn periods(measured: &Measured) -> Vec<Vec<Cell>> {
+    measured
+        .result
+        .measured_phases()
+        .flat_map(|load| periods_of(load, &measured.faults).unwrap_or_default())
+        .collect()
+}
+
+fn periods_of(load: &Phase, faults: &[Event]) -> Option<Vec<Vec<Cell>>> {
+    let spans = faults
+        .iter()
+        .map(|it| (it.at_seconds - load.at_seconds, it.at_seconds + it.for_seconds - load.at_seconds));
+    let spans = spans.filter(|(from, until)| *from < load.window_seconds && 0.0 <= *until);
+    let (from, until) = spans.reduce(|all, one| (all.0.min(one.0), all.1.max(one.1)))?;
+    let (begin, end) = ((from - IN_FLIGHT_SECONDS).floor() as u64, until.ceil() as u64);
+    let last = load.window_seconds.round() as u64;
     // The first second is the warm-up.
     let periods = [("before", 1..begin), ("during", begin..end.min(last)), ("after", end..last)];
-    let (seconds, moment) = match load.seconds_by_start.is_empty() {
-        true => (&load.seconds, "ended, because this result has no send times"),
-        false => (&load.seconds_by_start, "was first sent, and the chart where it ended"),
-    };
-    let table = Table {
-        title: format!("Fault in {}: {}", measured.plan, fault.kind),
-        about: format!(
-            "Course GETs and PUTs from {} to random nodes, including those that the fault hits. The table counts a \
-             request where it {moment}. The fault's period includes the requests in flight at its start. p50 is that \
-             of the median second, and p99 that of the worst.",
-            label(&measured.from.name, &measured.from.site)
-        ),
-        head: ["period", "seconds", "requests", "offered", "goodput", "timed out", "wrong", "p50", "p99"]
-            .map(str::to_owned)
-            .to_vec(),
-        rows: periods.into_iter().filter_map(|(name, span)| period(seconds, name, span)).collect(),
-        finding: String::new(),
-    };
-    let phases = vec![Phase { at_seconds: 0.0, ..load.clone() }];
-    Some(Charted {
-        table,
-        chart: timeline_chart(&RunResult { phases, events: vec![fault], ..result.clone() }),
-    })
+    let seconds = if load.seconds_by_start.is_empty() { &load.seconds } else { &load.seconds_by_start };
+    let row = |(name, span)| period(seconds, &format!("{}, {name}", load.name), span);
+    Some(periods.into_iter().filter_map(row).collect())
 }
 
 fn period(all: &[Second], name: &str, span: Range<u64>) -> Option<Vec<Cell>> {
@@ -102,6 +122,7 @@ mod tests {
         let seconds_by_start = (0..6).map(second).collect();
         let seconds = (0..6).map(|at| Second { at, ..second(at.saturating_sub(2)) }).collect();
         let load = Phase {
+            name: "mix".to_owned(),
             at_seconds: 20.0,
             window_seconds: 6.0,
             seconds,
@@ -117,7 +138,7 @@ mod tests {
             outcome: String::new(),
         };
         Measured {
-            fault: Some(fault),
+            faults: vec![fault],
             result: fake::result(vec![fake::phase(1.0, 1, 0), load]),
             ..sample("eu", 1, 900.0, 40)
         }
@@ -125,14 +146,39 @@ mod tests {
 
     #[test]
     fn a_fault_divides_its_load_into_three_periods_by_send_time() {
-        let Charted { table, chart } = timeline(&faulted()).unwrap();
+        let table = tables::Table { rows: periods(&faulted()), ..Default::default() };
         let expected = [
-            ["before", "1 to 2", "50", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
-            ["during", "2 to 4", "100", "50.0 /s", "30.0 /s", "40", "0", "900 ms", "900 ms"],
-            ["after", "4 to 6", "100", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
+            ["mix, before", "1 to 2", "50", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
+            ["mix, during", "2 to 4", "100", "50.0 /s", "30.0 /s", "40", "0", "900 ms", "900 ms"],
+            ["mix, after", "4 to 6", "100", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
         ];
         assert_eq!(table.texts(), expected);
-        assert!(chart.contains("<svg") && chart.contains("&lt;cut&gt;</strong> at 3.0 s for "), "{chart}");
+    }
+
+    #[test]
+    fn faults_are_placed_by_the_clock_of_the_load_host() {
+        let fault = |command: &str, unix_seconds, until_unix_seconds| Applied {
+            command: command.into(),
+            unix_seconds,
+            until_unix_seconds,
+        };
+        let faults = vec![
+            fault("pause n1", 90.0, Some(95.0)),
+            fault("bad n2 delay=200ms", 102.0, Some(105.0)),
+            fault("reset", 105.0, Some(105.0)),
+            fault("isolate n3", 108.0, None),
+            fault("stop *", 111.0, Some(112.0)),
+        ];
+        let setup = Setup { faults, clocks_ahead: [("fra".to_owned(), 900.0)].into(), ..Setup::default() };
+        let span = Some(violet_results::result::Span { from_unix_seconds: 1_000.0, seconds: 10.0 });
+        let (events, commands) = during(&RunResult { span, ..RunResult::default() }, &setup, "fra");
+        assert_eq!(commands, ["bad n2 delay=200ms", "reset", "isolate n3"]);
+        let drawn: Vec<_> =
+            events.iter().map(|it| (it.at_seconds, it.for_seconds, it.outcome.as_str())).collect();
+        assert_eq!(
+            drawn,
+            [(2.0, 3.0, "Undone by \"reset\"."), (8.0, 2.0, "It lasted beyond the end of the run.")]
+        );
     }
 
     #[test]

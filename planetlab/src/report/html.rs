@@ -8,8 +8,8 @@ use violet_results::page::Page;
 use violet_results::reports::CHART_STYLE;
 use violet_results::verdict::Tone;
 
-use super::Report;
 use super::tables::{Cell, Table};
+use super::{Charted, Report};
 
 /// The number of shades in a heat map.
 const SHADES: usize = 20;
@@ -33,18 +33,14 @@ pub fn page(report: &Report) -> String {
         html += "<h2>Errors and failed checks</h2>\n";
         list(&mut html, &report.faults);
     }
+    report.results.iter().for_each(|it| section(&mut html, it));
     html += "<h2>Method</h2>\n<dl>\n";
     for (term, lines) in &report.method {
         let lines: Vec<String> = lines.iter().map(|line| escaped(line)).collect();
         let _ = writeln!(html, "<dt>{}</dt><dd>{}</dd>", escaped(term), lines.join("<br>"));
     }
     html += "</dl>\n";
-    report.costs.iter().for_each(|table| section(&mut html, table));
-    for charted in &report.charted {
-        section(&mut html, &charted.table);
-        html += &charted.chart;
-    }
-    report.tables.iter().for_each(|table| section(&mut html, table));
+    report.memory.iter().for_each(|it| section(&mut html, it));
     let shades = (1..=SHADES).map(|shade| format!(".v{shade} {{ --v: {}%; }}\n", 100 * shade / SHADES));
     let style = CHART_STYLE.to_owned() + include_str!("style.css") + &shades.collect::<String>();
     Page { title: &report.title, style: &style, ..Page::default() }.with(&html)
@@ -61,7 +57,7 @@ fn list(html: &mut String, sentences: &[String]) {
     *html += "</ul>\n";
 }
 
-fn section(html: &mut String, table: &Table) {
+fn section(html: &mut String, Charted { table, chart }: &Charted) {
     let _ = writeln!(
         html,
         "<h2>{}</h2>\n<p class=\"about\">{}</p>",
@@ -71,6 +67,13 @@ fn section(html: &mut String, table: &Table) {
     if !table.finding.is_empty() {
         let _ = writeln!(html, "<p class=\"finding\">{}</p>", escaped(&table.finding));
     }
+    if !table.rows.is_empty() {
+        write_table(html, table);
+    }
+    *html += chart;
+}
+
+fn write_table(html: &mut String, table: &Table) {
     // A region that scrolls must be reachable by keyboard.
     let _ = writeln!(
         html,
@@ -129,7 +132,7 @@ mod tests {
             about: "A".to_owned(),
             findings: vec!["one".to_owned()],
             method: vec![("Kernel".to_owned(), vec!["<script>".to_owned()])],
-            tables: vec![table],
+            results: vec![table.into()],
             faults: vec!["two & three".to_owned()],
             ..Report::default()
         };

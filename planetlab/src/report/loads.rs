@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use violet_results::experiment::Experiment;
+use violet_results::reports::cost;
 use violet_results::reports::digest::{Kind, Load};
 use violet_results::result::Phase;
 use violet_results::words;
@@ -19,10 +20,21 @@ const HEAT_MAP_HOURS_MIN: usize = 3;
 const HEAT_MAPS_MAX: usize = 24;
 const ABOUT: &str = "Goodput is successful replies per second, as the median of the repeats. Grid cells start cold, as \
                      in grading; other loads exclude their warm-up. Hours are the load host's local time, or UTC if \
-                     the inventory gives it no time zone.";
+                     the inventory gives it no time zone. CPU time, datagrams and bytes are those of all nodes.";
 
 /// The headings of [`figures`].
-pub const FIGURES: [&str; 7] = ["repeats", "requests", "measured for", "goodput", "failed", "p50", "p99"];
+pub const FIGURES: [&str; 10] = [
+    "repeats",
+    "requests",
+    "measured for",
+    "goodput",
+    "failed",
+    "p50",
+    "p99",
+    "CPU per answer",
+    "datagrams per request",
+    "bytes per request",
+];
 
 /// One load of one experiment.
 struct Series<'a> {
@@ -32,10 +44,10 @@ struct Series<'a> {
     slots: BTreeMap<(String, u32), Load<'a>>,
 }
 
-/// The load tables of all runs except faults and sweeps.
+/// The load tables of all runs except sweeps.
 pub fn tables(results: &[Measured]) -> Vec<Table> {
     let mut plans: BTreeMap<&str, Vec<Series>> = BTreeMap::new();
-    for measured in results.iter().filter(|measured| measured.is_ordinary()) {
+    for measured in results.iter().filter(|measured| measured.sweep.is_none()) {
         for phase in measured.result.measured_phases() {
             let (all, group) = (plans.entry(&measured.plan).or_default(), phase.group.as_str());
             let experiment = measured.experiment.clone().with_load(phase);
@@ -86,7 +98,7 @@ fn heat_map(title: String, Series { slots, .. }: &Series) -> Table {
     let p99 = |load: &Load| load.latency(None, Kind::Corrected).ms(99.0);
     let worst = slots.values().map(p99).fold(f64::MIN_POSITIVE, f64::max);
     let cell = |load: &Load| {
-        let [_, requests, _, goodput, failed, _, tail] = figures(load);
+        let [_, requests, _, goodput, failed, _, tail, ..] = figures(load);
         let failures = if failed.is_bad { format!(" · {} failed", failed.text) } else { String::new() };
         Cell {
             text: format!("{} · p99 {}{failures}", goodput.text, tail.text),
@@ -116,8 +128,8 @@ fn slot_name((origin, hour): &(String, u32)) -> String {
 }
 
 /// The cells of a load. A star refers to the [`footnote`].
-pub fn figures(load: &Load) -> [Cell; 7] {
-    let counts = load.counts();
+pub fn figures(load: &Load) -> [Cell; FIGURES.len()] {
+    let (counts, [cpu, _, datagrams, bytes, _]) = (load.counts(), cost::row(load));
     [
         Cell::text(load.phases.len().to_string()),
         Cell::text(words::count(counts.sent)),
@@ -126,6 +138,9 @@ pub fn figures(load: &Load) -> [Cell; 7] {
         Cell::text(words::percent(counts.failure_share())).bad_if(0.0 < counts.failure_share()),
         Cell::text(percentile(load, 50.0)),
         Cell::text(percentile(load, 99.0)),
+        Cell::text(cpu),
+        Cell::text(datagrams),
+        Cell::text(bytes),
     ]
 }
 

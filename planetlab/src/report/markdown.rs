@@ -20,12 +20,12 @@ pub fn text(report: &Report) -> String {
         text += "\n## Errors and failed checks\n";
         list(&mut text, &report.faults);
     }
+    report.results.iter().for_each(|it| section(&mut text, &it.table));
     text += "\n## Method\n\n";
     for (term, lines) in &report.method {
         let _ = writeln!(text, "- **{}:** {}", plain(term), plain(&lines.join("; ")));
     }
-    let charted = report.charted.iter().map(|charted| &charted.table);
-    report.costs.iter().chain(charted).chain(&report.tables).for_each(|table| section(&mut text, table));
+    report.memory.iter().for_each(|it| section(&mut text, &it.table));
     text
 }
 
@@ -42,6 +42,9 @@ fn section(text: &mut String, table: &Table) {
     let _ = write!(text, "\n## {}\n\n{}\n", plain(&table.title), plain(&table.about));
     if !table.finding.is_empty() {
         let _ = write!(text, "\n**{}**\n", plain(&table.finding));
+    }
+    if table.rows.is_empty() {
+        return;
     }
     let row =
         |cells: &mut dyn Iterator<Item = String>| format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "));
@@ -79,10 +82,10 @@ mod tests {
             about: "A".to_owned(),
             findings: vec!["one\ntwo".to_owned()],
             method: vec![("K".to_owned(), vec!["v".to_owned()])],
-            tables: vec![table],
+            results: vec![table.into()],
             ..Report::default()
         };
-        let expected = "# T\n\n**Good.**\n\nA\n\n- one two\n\n## Method\n\n- **K:** v\n\n## t\n\na\n\n**slow\\_one**\n\n| n | p99 |\n| :-- | --: |\n| a\\|b | **1 ms** |\n";
+        let expected = "# T\n\n**Good.**\n\nA\n\n- one two\n\n## t\n\na\n\n**slow\\_one**\n\n| n | p99 |\n| :-- | --: |\n| a\\|b | **1 ms** |\n\n## Method\n\n- **K:** v\n";
         assert_eq!(text(&report), expected);
     }
 }

@@ -83,10 +83,12 @@ pub fn grouped<'a>(
 }
 
 fn network(setup: &Setup) -> String {
-    match &setup.emulation {
+    let network = match &setup.emulation {
         Some(description) => format!("Emulated on one machine; {description}"),
         None => "Real: the testbed added no delay or loss".to_owned(),
-    }
+    };
+    let commands: Vec<&str> = setup.faults.iter().map(|fault| fault.command.as_str()).collect();
+    if commands.is_empty() { network } else { format!("{network}; later {}", commands.join("; ")) }
 }
 
 fn machines(setup: &Setup) -> Option<String> {

@@ -26,14 +26,14 @@ pub struct Measured {
     pub servers: Vec<Server>,
     /// The number of hosts that generated the load together; 0 without agents.
     pub agents: usize,
-    /// The result, with host names in place of addresses, and `fault` among its events.
+    /// The result, with host names in place of addresses, and `faults` among its events.
     pub result: RunResult,
     /// Only results that agree in this are merged.
     pub experiment: Experiment,
     /// Whether a node was lost during the run.
     pub has_lost_node: bool,
-    /// The fault that a trial injected.
-    pub fault: Option<Event>,
+    /// The faults that were applied through the testbed during this result.
+    pub faults: Vec<Event>,
     /// The start time of its sweep.
     pub sweep: Option<u64>,
 }
@@ -73,17 +73,31 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
             .incomplete
             .map(|why| why.replace(&format!("agent {address} "), &format!("load host {name} ")));
     }
-    result.events.extend(run.fault.clone());
+    let (mut faults, commands) =
+        setup.map(|setup| super::faults::during(&result, setup, &from.name)).unwrap_or_default();
+    faults.extend(run.fault.clone());
+    result.events.extend(faults.iter().cloned());
+    result.events.sort_by(|a, b| a.at_seconds.total_cmp(&b.at_seconds));
+    let experiment = conditions::experiment(run, setup, &result);
     Measured {
         run: run.id.clone(),
-        plan: run.plan.clone(),
+        // On its host, every plan file has this name. A plan without a name of its own gets that of its file.
+        plan: if result.name == "plan" || run.sweep.is_some() {
+            run.plan.clone()
+        } else {
+            result.name.clone()
+        },
         started_unix_seconds: run.started_unix_seconds,
         from: from.clone(),
         servers: run.servers.clone(),
         agents: run.agents.len(),
-        experiment: conditions::experiment(run, setup, &result),
+        experiment: if commands.is_empty() {
+            experiment
+        } else {
+            experiment.with("faults", commands.join("; "))
+        },
         has_lost_node: setup.is_some_and(|setup| !setup.lost.is_empty()),
-        fault: run.fault.clone(),
+        faults,
         sweep: run.sweep,
         result,
     }
@@ -92,7 +106,7 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
 impl Measured {
     /// Whether it ran on the deployed cluster without an injected fault.
     pub fn is_ordinary(&self) -> bool {
-        self.fault.is_none() && self.sweep.is_none()
+        self.faults.is_empty() && self.sweep.is_none()
     }
 
     /// Hour of the day at the host, or of UTC if its time zone is not known.
@@ -176,7 +190,7 @@ pub mod tests {
             has_lost_node: false,
             result: fake::result(vec![phase]),
             experiment: Experiment::default(),
-            fault: None,
+            faults: Vec::new(),
             sweep: None,
         }
     }

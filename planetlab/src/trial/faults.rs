@@ -1,17 +1,16 @@
-//! The trial's faults. Each is injected into a running test plan and noted in that run's record, for the report's chart.
+//! The trial's faults. Each is injected into a running test plan, which records it like a user's.
 //!
-//! The test client's progress lines tell when its load begins and what its clock reads, so a slow start shifts nothing.
+//! The test client's progress lines tell when its load begins, so a slow start does not shorten the baseline.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use anyhow::{Result, bail};
-use violet_results::result::Event;
 
 use super::Node;
 use super::commands::Commands;
 use crate::campaign::record::Run;
-use crate::inventory::label;
+use crate::faults;
 use crate::latency::dataset::Dataset;
 use crate::latency::record::LARGE_BYTES;
 
@@ -20,7 +19,7 @@ const PLAN: &str = include_str!("plans/fault.toml");
 const LOAD_STEP: &str = "through the fault";
 /// How long the load runs before the fault, to give the chart a baseline.
 const LEAD: Duration = Duration::from_secs(10);
-/// The polling interval for the start of the load, and thus the precision of the fault's time in its chart.
+/// The polling interval for the start of the load.
 const POLL: Duration = Duration::from_millis(100);
 /// The link settings of [`Fault::bad_node`].
 const BAD_LINKS: &str = "loss=20% jitter=100ms";
@@ -29,7 +28,7 @@ pub const RATE_LIMIT: &str = "up=10Mbit down=10Mbit";
 
 /// A fault and the load around it.
 pub struct Fault {
-    /// The fault's description in the output and the report.
+    /// The fault's description in the output.
     pub name: String,
     plan: &'static str,
     load_seconds: u32,
@@ -99,66 +98,53 @@ impl Fault {
         let (ran, injected) = thread::scope(|scope| {
             let load = scope.spawn(|| commands.run_plan(self.plan, PLAN, self.load_seconds, from));
             let begun = wait_for_load(commands, from, previous.as_ref(), || load.is_finished());
-            let injected = begun.and_then(|(id, seconds)| Ok((id, self.inject(commands, seconds)?)));
+            let injected = begun.and_then(|()| self.inject(commands));
             (load.join().expect("running a command does not panic"), injected)
         });
-        let noted =
-            injected.and_then(|(id, event)| Run { fault: Some(event), ..Run::load(dir, &id)? }.save(dir));
-        ran.and(noted)
+        ran.and(injected)
     }
 
-    /// Waits for [`LEAD`], injects the fault, and returns its chart event. `run_seconds` is the run's elapsed time at
-    /// the call.
-    fn inject(&self, commands: &Commands, run_seconds: f64) -> Result<Event> {
+    /// Waits for [`LEAD`], and injects the fault.
+    fn inject(&self, commands: &Commands) -> Result<()> {
         thread::sleep(LEAD);
-        let began = Instant::now();
-        let outcome = match &self.action {
+        match &self.action {
             Action::Network { begin, seconds, end } => {
                 commands.control(begin)?;
                 thread::sleep(Duration::from_secs(*seconds));
-                commands.control(end)?;
-                String::new()
+                commands.control(end)
             }
             Action::Burst(dataset) => {
-                let stored = dataset.keys - commands.store(&self.victims[0], dataset)?.len();
-                let Dataset { keys, value_bytes, at_once, .. } = dataset;
-                format!(
-                    "{stored} of {keys} sets of {} kB succeeded, {at_once} at a time.",
-                    value_bytes / 1_000
-                )
+                let (Dataset { keys, value_bytes, at_once, .. }, host) = (dataset, &self.victims[0]);
+                let name = format!(
+                    "{keys} sets of {} kB from {}, {at_once} at a time",
+                    value_bytes / 1_000,
+                    host.name
+                );
+                let failures = faults::during(&commands.trial.dir, &name, || commands.store(host, dataset))?;
+                println!("  {name}: {} succeeded", keys - failures.len());
+                Ok(())
             }
-        };
-        Ok(Event {
-            at_seconds: run_seconds + LEAD.as_secs_f64(),
-            for_seconds: began.elapsed().as_secs_f64(),
-            kind: self.name.clone(),
-            servers: self.victims.iter().map(|node| label(&node.name, &node.site)).collect(),
-            outcome,
-        })
+        }
     }
 }
 
-/// Waits until the run after `previous` begins its load. Returns its ID and its elapsed seconds.
+/// Waits until the run after `previous` begins its load.
 fn wait_for_load(
     commands: &Commands,
     from: &Node,
     previous: Option<&String>,
     has_ended: impl Fn() -> bool,
-) -> Result<(String, f64)> {
+) -> Result<()> {
     while !has_ended() {
         if let Some(run) = Run::load_all(&commands.trial.dir)?.pop().filter(|run| Some(&run.id) != previous) {
             let progress = fs::read_to_string(run.folder(&commands.trial.host_dir(from)).join("out"));
-            if let Some(seconds) = load_start(&progress.unwrap_or_default()) {
-                return Ok((run.id, seconds));
+            if progress.is_ok_and(|progress| progress.contains(LOAD_STEP)) {
+                return Ok(());
             }
         }
         thread::sleep(POLL);
     }
     bail!("the plan ended before the fault was injected")
-}
-
-fn load_start(progress: &str) -> Option<f64> {
-    progress.lines().find(|line| line.contains(LOAD_STEP))?.split_whitespace().next()?.parse().ok()
 }
 
 /// The smallest area that has a minority of the nodes, preferring areas with more than one.
@@ -175,10 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_start_of_the_load_is_read_from_the_progress_lines() {
-        let storing = "region-cut: 3 steps, seed 7\n    0.0 s  step 1 of 3: bulk (about 80 s left overall)\n";
-        let loading = "   12.4 s  step 2 of 3: through the fault (about 76 s left overall)\n";
-        assert_eq!([load_start(storing), load_start(&[storing, loading].concat())], [None, Some(12.4)]);
+    fn the_plan_has_the_step_that_is_awaited() {
         assert!(PLAN.contains(&format!("name = \"{LOAD_STEP}\"")));
     }
 

@@ -19,6 +19,8 @@ extern crate violet_cli_support;
 mod account;
 #[cfg(target_os = "linux")]
 pub mod control;
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+mod history;
 #[cfg(target_os = "linux")]
 mod link;
 #[cfg(target_os = "linux")]
@@ -45,6 +47,7 @@ mod tests;
 #[cfg(not(target_os = "linux"))]
 mod unsupported;
 
+pub use history::Applied;
 #[cfg(not(target_os = "linux"))]
 pub use unsupported::*;
 #[cfg(target_os = "linux")]

@@ -16,6 +16,7 @@ use violet_link::{Control, Roster};
 
 use crate::account::Report;
 use crate::control;
+use crate::history::History;
 use crate::link::Links;
 use crate::machines::Machines;
 use crate::namespaces;
@@ -167,12 +168,16 @@ impl Session {
         let machines = Machines(ends.filter(|(end, _)| !end.is_client()).collect());
         let (events, happened) = channel();
         let router = Router::start(devices, links, events).context("the router")?;
-        let of_timeline = machines.clone();
-        let narrator = thread::spawn(move || happened.iter().for_each(|event| narrate(event, &of_timeline)));
+        let history = History::default();
+        let of_timeline = (machines.clone(), history.clone());
+        let narrator = thread::spawn(move || {
+            happened.iter().for_each(|event| narrate(event, &of_timeline.0, &of_timeline.1))
+        });
         let desk = ControlHandler {
             remote: router.remote(),
             namespaces: resources.namespaces.clone(),
             machines,
+            history,
             roster,
         };
         resources.control =
@@ -282,9 +287,12 @@ fn describe(place: &Place, resources: &RunResources, places: Places, entries: &[
 }
 
 /// Logs a timeline event. Process faults are executed here first, because they are too slow for the router thread.
-fn narrate(event: Event, machines: &Machines) {
+fn narrate(event: Event, machines: &Machines, history: &History) {
     let Event { at, control, outcome } = event;
     let outcome = outcome.unwrap_or_else(|| machines.execute(&control).map(drop));
+    if outcome.is_ok() {
+        history.add(&control);
+    }
     let said = violet_cli_support::text::shown(
         &outcome.map_or_else(|error| format!("{error:#}"), |()| control.to_string()),
     );
@@ -296,6 +304,7 @@ struct ControlHandler {
     remote: Remote,
     namespaces: Vec<Namespace>,
     machines: Machines,
+    history: History,
     roster: Roster,
 }
 
@@ -308,7 +317,11 @@ impl ControlHandler {
                 report["device_drops"] = namespaces::device_drops(&self.namespaces).into();
                 Ok(report)
             }
-            ["show"] => self.remote.show(),
+            ["show"] => {
+                let mut shown = self.remote.show()?;
+                shown["applied"] = serde_json::to_value(self.history.list())?;
+                Ok(shown)
+            }
             ["pcap", node, file] => {
                 ensure!(
                     file.starts_with('/'),
@@ -319,11 +332,13 @@ impl ControlHandler {
             ["pcap", ..] => bail!("must be `pcap NODE FILE`"),
             _ => {
                 let control = Control::parse(command, &self.roster)?;
-                if Machines::is_process_fault(&control) {
-                    self.machines.execute(&control)
+                let answer = if Machines::is_process_fault(&control) {
+                    self.machines.execute(&control)?
                 } else {
-                    self.remote.change(control)
-                }
+                    self.remote.change(control.clone())?
+                };
+                self.history.add(&control);
+                Ok(answer)
             }
         }
     }
