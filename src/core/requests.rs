@@ -32,9 +32,6 @@ pub mod shared;
 pub mod strict;
 
 pub use entry::{NodeRequest, Requests, pieces};
-pub use op::Client;
+pub use op::{Client, STAGE_REQUESTS};
 pub use protocol::{InProgress, Protocol};
 pub use shared::{Parts, RequestContext, Settings};
-
-/// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
-pub const STAGE_REQUESTS: usize = 16;

@@ -21,6 +21,9 @@ use crate::metrics::Metric;
 use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::{Key, Value};
 
+/// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
+pub const STAGE_REQUESTS: usize = 16;
+
 /// A decoded request for one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Op<'a> {

@@ -148,6 +148,7 @@ impl Ingress {
         // A standing queue sheds what the socket would otherwise drop, so it counts as an overflow.
         let has_lost = 0 < lost || plane.has_standing_queue(&runner.clock);
         if has_lost || self.floods.is_counting.load(Relaxed) || plane.has_room_for_few() {
+            runner.outbox.count_many(Metric::KernelDrops, lost);
             self.detect_floods(lane, batch, has_lost, runner, plane);
         }
         self.sort_out(batch, &runner.outbox)
