@@ -241,7 +241,7 @@ mod tests {
             Datagrams of one request (15 nodes, N = 3, all-live, adaptive, raw, 100 B values)
 
                                         request  forward    write   stored     read      hit answered    reply    all  bytes
-            PUT to its coordinator            1        0        2        0        0        0     0.67        1   4.67    862
+            PUT to its coordinator            1        0        2        0        0        0     0.79        1   4.79    877
             PUT to another replica            1        1        2        0        0        0     0.79        1   5.79   1134
             PUT to an outsider                1        1        2        0        0        0     0.92        1   5.92   1144
             GET to its coordinator            1        0        0        0        0        0     0.08        1   2.08    178
@@ -249,7 +249,7 @@ mod tests {
             GET to an outsider, busy          1        0        0        0        1        0     0.71        1   3.71    424
             GET to an outsider, idle          1        0        0        0        3        2        0        1      7    890
 
-            Via a random busy node: PUT 5.82, GET 3.38. With client-side routing: PUT 4.67, GET 2.08.
+            Via a random busy node: PUT 5.83, GET 3.38. With client-side routing: PUT 4.79, GET 2.08.
         "#]].assert_eq(&table());
     }
 }
