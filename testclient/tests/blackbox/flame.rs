@@ -121,8 +121,9 @@ fn the_index_says_first_what_came_of_the_episodes() {
     let verdict = "CPU time per request in 2 episodes: 1 took less (replication-sockets -60 %), 0 took more, \
                    1 made no clear difference.";
     assert!(at(verdict) < at("<table").min(at("<img")));
-    assert!(at("within noise</span>") < at("#replication-sockets"));
     assert!(at("#replication-sockets") < at("<strong>60 % less"));
+    assert!(at("<strong>60 % less") < at("#reply-sockets"), "the gain comes first");
+    assert!(at("#reply-sockets") < at("within noise</span>"));
     for link in page.split("href=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
         assert!(
             link.starts_with('#') || folder.0.join(link).is_file(),

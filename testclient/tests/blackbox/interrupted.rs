@@ -37,7 +37,7 @@ fn interrupted(arguments: &str, progress: &str) -> Value {
 
 #[test]
 fn a_grid_keeps_its_finished_cells() {
-    let result = interrupted("grid --cells S2,R4 --seconds 1 --repeats 20", "S2: ");
+    let result = interrupted("grid --cells S2,R4 --seconds 1 --repeats 20", "good/s");
     assert!((1..40).contains(&result["phases"].as_array().unwrap().len()));
 }
 

@@ -177,7 +177,7 @@ impl Reference {
                     shared: Arc::clone(&shared),
                     started: Instant::now(),
                     received: 0,
-                    datagram_before: Vec::new(),
+                    heard: HashSet::new(),
                     id_before: None,
                     done: Instant::now(),
                 };
@@ -247,7 +247,7 @@ struct Node {
     started: Instant,
     shared: Arc<Shared>,
     received: u64,
-    datagram_before: Vec<u8>,
+    heard: HashSet<Vec<u8>>,
     id_before: Option<MessageId>,
     /// When the last request in the queue will be done, for [`Defect::Queues`].
     done: Instant,
@@ -267,8 +267,7 @@ impl Node {
                 continue;
             }
             let datagram = &mut buffer[..bytes];
-            if self.is(Defect::HearsRetriesOnly) && self.datagram_before != *datagram {
-                self.datagram_before = datagram.to_vec();
+            if self.is(Defect::HearsRetriesOnly) && self.heard.insert(datagram.to_vec()) {
                 continue;
             }
             if self.is(Defect::IgnoresChecksum) {

@@ -63,6 +63,8 @@ fn lengths(cluster: &mut Cluster) -> StageResult {
             let mut bytes = vec![fill; length];
             if let Some(command) = bytes.get_mut(COMMAND_AT) {
                 *command = HARMLESS;
+                // In the raw format this is a request, so it needs an ID of its own.
+                bytes[8..12].copy_from_slice(&cluster.random.bytes(4));
             }
             let via = cluster.any();
             let what = match length {

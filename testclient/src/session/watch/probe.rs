@@ -3,7 +3,7 @@
 //! Any reply proves life, whatever its status, and even if it is invalid. Probes are repeated often, so that packet loss is not
 //! taken for silence. A server that ignores the health check is also sent a GET. An ICMP "port unreachable" ends the wait.
 //!
-//! Invariant: every datagram has an ID of its own. A server may cache the client's address with its reply, and share that cache
+//! Invariant: no ID leaves from two sockets or goes to two servers. A server may cache the client's address with its reply, and share that cache
 //! with other servers.
 
 use std::io::{self, ErrorKind};
@@ -120,7 +120,8 @@ impl Probe {
         let mut connected: Vec<Option<UdpSocket>> = targets.iter().map(|_| None).collect();
         let mut lives = vec![Life::Silent; targets.len()];
         let mut bad_replies = vec![0; targets.len()];
-        let mut sent: Vec<Vec<ProbeRequest>> = vec![Vec::new(); targets.len()];
+        let requests: Vec<[ProbeRequest; 2]> =
+            targets.iter().map(|_| [self.health_check(), self.get()]).collect();
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         // Counting rounds, not time, gives the servers their full chance if this process is paused.
         for round in 0..patience.div_duration_f64(INTERVAL).ceil() as u32 {
@@ -136,10 +137,8 @@ impl Probe {
                     };
                     continue;
                 }
-                let get = (ROUNDS_WITHOUT_GET <= round).then(|| self.get());
-                for request in std::iter::once(self.health_check()).chain(get) {
+                for request in &requests[index][..if round < ROUNDS_WITHOUT_GET { 1 } else { 2 }] {
                     let _ = sockets[index].send_to(&request.bytes, address);
-                    sent[index].push(request);
                 }
             }
             let deadline = Instant::now() + INTERVAL;
@@ -147,7 +146,7 @@ impl Probe {
                 if !lives[index].is_inconclusive() {
                     continue;
                 }
-                match self.reply(&sockets[index], &sent[index], deadline, &mut buffer) {
+                match self.reply(&sockets[index], &requests[index], deadline, &mut buffer) {
                     // The first reply is kept, because it answers the health check and not the GET.
                     Some(life @ Life::Garbles(_)) => {
                         bad_replies[index] += 1;

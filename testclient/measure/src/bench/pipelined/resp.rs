@@ -169,14 +169,14 @@ mod tests {
 
     #[test]
     fn each_value_of_an_mget_is_checked() {
-        let contents = Contents::new(1, 3);
+        let contents = Contents::new(1, 100);
         let mut resp = Resp::connect(&[], &contents, 2).unwrap().with_multi_key_gets();
         let mut operations = [7, 8].map(|key| Operation { kind: Kind::Get, key, answer: None });
         let mut sent = Vec::new();
         resp.encode(&operations, &mut sent);
         let keys = [7, 8].map(|key| [b"$32\r\n", &contents.key(key)[..], b"\r\n"].concat());
         assert_eq!(sent, [&b"*3\r\n$4\r\nMGET\r\n"[..], &keys.concat()].concat());
-        let first = [b"*2\r\n$3\r\n", &contents.value(7, 1)[..], b"\r\n"].concat();
+        let first = [b"*2\r\n$100\r\n", &contents.value(7, 1)[..], b"\r\n"].concat();
         assert!(!resp.on_bytes(&first, &mut operations).unwrap());
         assert!(resp.on_bytes(b"$-1\r\n", &mut operations).unwrap());
         assert_eq!(operations.map(|operation| operation.answer), [Some(Answer::Right), Some(Answer::Wrong)]);
