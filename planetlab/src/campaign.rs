@@ -6,6 +6,7 @@
 
 mod agents;
 mod command;
+pub mod faults;
 mod fetch;
 mod on_host;
 pub mod record;

@@ -54,7 +54,10 @@ fn workers_run_every_request_and_all_replicas_answer_a_get() {
     let mut total = |counter: &str| -> u64 {
         let of_node = |&server: &SocketAddr| {
             let stats: Json = serde_json::from_str(&client.stats(server).expect("an answer")).expect("JSON");
-            stats["counters"][counter].as_u64().unwrap_or(0)
+            let groups = ["/counters", "/ledger/entered", "/ledger/settled", "/ledger/lost"];
+            let found =
+                groups.iter().find_map(|group| stats.pointer(&format!("{group}/{counter}"))?.as_u64());
+            found.unwrap_or_else(|| panic!("{counter} is no counter"))
         };
         servers.iter().map(of_node).sum()
     };

@@ -189,7 +189,8 @@ fn a_browser_logs_in_to_a_locked_cluster_needs_chromium() {
     let (page, complaints) = opened(&browser, &format!("anyone:{TOKEN}@"), cluster.admin(0), &profile);
     assert!(page.contains("3 of 3 members alive"), "{complaints}\n{page}");
     assert!(
-        page.contains(concat!("version ", env!("CARGO_PKG_VERSION"), " · replication factor 3")),
+        page.contains(concat!("version ", env!("CARGO_PKG_VERSION"), " · reported by"))
+            && page.contains("Mode: available, 3 replicas, memory only<"),
         "{page}"
     );
 }

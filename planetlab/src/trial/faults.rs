@@ -9,8 +9,8 @@ use anyhow::{Result, bail};
 
 use super::Node;
 use super::commands::Commands;
+use crate::campaign::faults;
 use crate::campaign::record::Run;
-use crate::faults;
 use crate::latency::dataset::Dataset;
 use crate::latency::record::LARGE_BYTES;
 
