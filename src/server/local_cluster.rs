@@ -116,14 +116,20 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
         }
     }
     let client = client.with_format(format(&config));
-    match cluster.wait_for_members(client, interrupted)? {
-        Joined::All => {}
-        Joined::Interrupted => return Ok(INTERRUPTED_STATUS),
-    }
+    let killed = match cluster.wait_for_members(client, interrupted) {
+        Ok(Joined::All) => None,
+        Ok(Joined::Interrupted) => return Ok(INTERRUPTED_STATUS),
+        // The nodes serve before this wait ends, so a user may already be crashing one on purpose.
+        Err(ClusterError::NodeDied(died)) if plan.command.is_empty() && died.was_killed() => Some(died),
+        Err(error) => return Err(error),
+    };
     config.durability_warning().iter().for_each(|warning| notice!("violet: {warning}"));
     let servers = files.servers.display();
     let (first, last, note) = (addresses[0], addresses[plan.nodes - 1], settings::note(&plan.settings));
-    println!("violet: {} nodes are ready on {first} to {last}{note}", plan.nodes);
+    match killed {
+        None => println!("violet: {} nodes are ready on {first} to {last}{note}", plan.nodes),
+        Some(died) => notice!("violet: {died}; the other nodes go on"),
+    }
     println!("violet: server list {servers}, logs in {}", plan.directory.display());
     if let Some(clients) = &files.clients {
         println!("violet: for clients on other machines: {}", clients.display());
@@ -465,8 +471,8 @@ impl Cluster {
         let mut command = Command::new(&plan.command[0])
             .args(&plan.command[1..])
             .env("VIOLET_SERVERS", &files.servers)
-            // A command that measures may wipe these nodes: they end with it.
-            .env("VIOLET_ENDING_CLUSTER", &files.servers)
+            // A command that measures may wipe nodes whose data ends with it.
+            .envs((!plan.keeps_data).then_some(("VIOLET_ENDING_CLUSTER", &files.servers)))
             .spawn()
             .map_err(|error| cannot("start", Path::new(&plan.command[0]), error))?;
         let status = self.watch(interrupted, |_| command.try_wait().ok().flatten());

@@ -76,6 +76,27 @@ impl Standing {
 }
 
 #[test]
+fn a_node_that_is_killed_before_the_cluster_is_reported_ready_does_not_stop_the_others() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut cluster = Process::spawn(violet(directory.path()).stdout(Stdio::piped()));
+    let listed = || std::fs::read_to_string(directory.path().join("pids.txt")).unwrap_or_default();
+    fixture::wait_until("the nodes to start", || listed().matches('\n').count() == usize::from(NODES));
+    let nodes = processes(directory.path());
+    kill_process(nodes[0], Signal::KILL).expect("it runs");
+    assert!(cluster.stdout_lines().any(|line| line.ends_with("Ctrl-C stops it")));
+    assert!(nodes[1..].iter().all(|node| test_kill_process(*node).is_ok()));
+    Standing(cluster).stop();
+}
+
+#[test]
+fn a_measurement_does_not_wipe_data_that_outlives_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let script = r#""$0-client" set mine precious && "$0-testclient" grid --cells S1 --seconds 1; "$0-client" get mine"#;
+    let mut command = violet(directory.path());
+    fixture::pass(command.args(["--data", "--", "sh", "-c", script, env!("CARGO_BIN_EXE_violet")]));
+}
+
+#[test]
 fn a_cluster_without_nodes_ends_by_itself() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut cluster = Standing::start(&mut violet(directory.path()));

@@ -91,11 +91,8 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
         from: from.clone(),
         servers: run.servers.clone(),
         agents: run.agents.len(),
-        experiment: if commands.is_empty() {
-            experiment
-        } else {
-            experiment.with("faults", commands.join("; "))
-        },
+        experiment: experiment
+            .with("faults", if commands.is_empty() { "none".into() } else { commands.join("; ") }),
         has_lost_node: setup.is_some_and(|setup| !setup.lost.is_empty()),
         faults,
         sweep: run.sweep,

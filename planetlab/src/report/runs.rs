@@ -39,15 +39,17 @@ pub fn sections(results: &[Measured]) -> Vec<Charted> {
 
 fn section(name: String, measured: &Measured) -> Charted {
     let mut about = format!("The latest run of this experiment, {}.", measured.run);
+    let rows = faults::periods(measured);
     if !measured.faults.is_empty() {
         let commands: Vec<&str> = measured.faults.iter().map(|fault| fault.kind.as_str()).collect();
-        about += &format!(" Faults: {}. {}", commands.join("; "), faults::ABOUT);
+        let table = if rows.is_empty() { "No fault fell into a measured load." } else { faults::ABOUT };
+        about += &format!(" Faults: {}. {table}", commands.join("; "));
     }
     let table = Table {
         title: format!("Run of {name} from {}", measured.origin()),
         about,
         head: faults::HEAD.map(str::to_owned).to_vec(),
-        rows: faults::periods(measured),
+        rows,
         finding: String::new(),
     };
     // A preload would only stretch the scale of the rates.

@@ -5,6 +5,7 @@ use crate::config::{ConfigError, ItemConflict, StrictConflict, UnknownSetting};
 use rand::rngs::SysError;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
@@ -54,6 +55,13 @@ pub struct NodeDied {
     pub(super) index: usize,
     pub(super) address: SocketAddr,
     pub(super) status: ExitStatus,
+}
+
+impl NodeDied {
+    /// Whether it got SIGKILL, which no node sends itself.
+    pub(super) fn was_killed(&self) -> bool {
+        self.status.signal() == Some(rustix::process::Signal::KILL.as_raw())
+    }
 }
 
 /// Why a node is not ready.
