@@ -53,6 +53,7 @@ if [ ! -f "$profile" ] || [ -n "$(find "$instrumented" testclient/training.py -n
   rm -rf "${directory:?}/optimised/$triple"
   mv "$profile.new" "$profile"
 fi
-# The linker then keeps the hot functions together.
-build optimised "-C profile-use=$profile -C link-arg=-Wl,-z,keep-text-section-prefix" "$@"
+# Thin LTO is a flag and no Cargo setting, which would change the symbols that the profile names.
+# The linker keeps the hot functions together.
+build optimised "-C profile-use=$profile -C embed-bitcode=yes -C lto=thin -C link-arg=-Wl,-z,keep-text-section-prefix" "$@"
 install "$directory/optimised/$triple/release/violet" "$directory/violet"

@@ -80,7 +80,7 @@ fn a_node_that_is_killed_before_the_cluster_is_reported_ready_does_not_stop_the_
     let directory = tempfile::tempdir().expect("a directory");
     let mut cluster = Process::spawn(violet(directory.path()).stdout(Stdio::piped()));
     let listed = || std::fs::read_to_string(directory.path().join("pids.txt")).unwrap_or_default();
-    fixture::wait_until("the nodes to start", || listed().matches('\n').count() == usize::from(NODES));
+    fixture::wait_until("the nodes to start", || listed().lines().count() == usize::from(NODES));
     let nodes = processes(directory.path());
     kill_process(nodes[0], Signal::KILL).expect("it runs");
     assert!(cluster.stdout_lines().any(|line| line.ends_with("Ctrl-C stops it")));
