@@ -18,6 +18,8 @@ ROOT = Path(__file__).resolve().parent.parent
 RECORDS = ROOT / "testclient/records"
 CHART = ROOT / "docs/ratios.svg"
 PEERS = ("redis", "valkey", "memcached", "etcd")
+#: This peer's ratios are rows of their own.
+PROXIED = "redis behind twemproxy"
 #: This row compares bytes per key.
 NOT_THROUGHPUT = ("memory",)
 #: The series of `make bench` that compare with each other, by the name of their row here.
@@ -34,6 +36,7 @@ GROUPS = {
         "n15-d64": "15 nodes",
         "n15-d64 partitions-log2=6": "15 nodes, fewer partitions",
         "n15-d64-mtu": "15 nodes, MTU 1500",
+        "strict-redis": "3 nodes, strict mode",
     },
     "One request per datagram, against Redis Cluster": {
         "n15-d1-c64": "15 nodes, routed clients",
@@ -50,6 +53,12 @@ GROUPS = {
         "memcached-sets-n3": "Memcached sets, 3 nodes",
         "memcached-sets-n6": "Memcached sets, 6 nodes",
         "multi-get-n6": "Memcached get of 100 keys, 6 nodes",
+    },
+    "The memcached port, against Redis behind twemproxy": {
+        "application-memcached proxied": "90% reads, 3 nodes",
+        "memcached-sets-n3 proxied": "Sets, 3 nodes",
+        "memcached-sets-n6 proxied": "Sets, 6 nodes",
+        "multi-get-n6 proxied": "Get of 100 keys, 6 nodes",
     },
     "Libraries, against those of Redis": {
         "python-asyncio": "Python asyncio, 64 tasks",
@@ -107,8 +116,8 @@ def goal_ratios(record: dict[str, Any]) -> Iterator[tuple[str, Ratio]]:
     """The ratios of a record of `make bench-goals`. Settings that it overrides are part of a row's name."""
     for row in record["rows"]:
         for peer, ratio in row["ratios"].items():
-            if peer in PEERS and row["name"] not in NOT_THROUGHPUT:
-                name = " ".join([row["name"], *record["settings"]])
+            if peer in (*PEERS, PROXIED) and row["name"] not in NOT_THROUGHPUT:
+                name = " ".join([row["name"], *record["settings"], *(["proxied"] if peer == PROXIED else [])])
                 yield name, Ratio(ratio["median"], (ratio["min"], ratio["max"]))
 
 
