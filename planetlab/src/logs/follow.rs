@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::{Line, PULL_DEADLINE, Pulled, sorted_text};
+use super::{COMPRESSED, Line, PULL_DEADLINE, Pulled, sorted_text};
 use crate::inventory::Host;
 use crate::remote::{Fleet, SHORT_DEADLINE, quoted};
 use crate::when::now_precisely;
@@ -128,7 +128,7 @@ impl Positions {
         format!(
             r#"dir={}; log="$dir/node/node.log"
 for file in "$log"?* "$log"; do
-case $file in *.gz|*.bz2|*.xz|*.zst) continue;; esac
+case $file in {COMPRESSED}) continue;; esac
 [ -f "$file" ] && [ -s "$file" ] || continue
 id=$(head -n 1 "$file" | cksum); id=${{id%%[!0-9]*}}
 case $id in
