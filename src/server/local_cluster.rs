@@ -33,6 +33,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use violet_client::members::key;
 use violet_client::{Client, Format};
@@ -126,22 +127,30 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     config.durability_warning().iter().for_each(|warning| notice!("violet: {warning}"));
     let servers = files.servers.display();
     let (first, last, note) = (addresses[0], addresses[plan.nodes - 1], settings::note(&plan.settings));
+    let mut lines = Vec::new();
     match killed {
-        None => println!("violet: {} nodes are ready on {first} to {last}{note}", plan.nodes),
+        None => lines.push(format!("{} nodes are ready on {first} to {last}{note}", plan.nodes)),
         Some(died) => notice!("violet: {died}; the other nodes go on"),
     }
-    println!("violet: server list {servers}, logs in {}", plan.directory.display());
-    if let Some(clients) = &files.clients {
-        println!("violet: for clients on other machines: {}", clients.display());
-    }
-    if let Some(data) = &files.data {
-        println!("violet: the nodes keep their data in {}", data.display());
-    }
+    lines.push(format!("server list {servers}, logs in {}", plan.directory.display()));
+    lines.extend(files.clients.iter().map(|it| format!("for clients on other machines: {}", it.display())));
+    lines.extend(files.data.iter().map(|it| format!("the nodes keep their data in {}", it.display())));
     if plan.command.is_empty() {
-        println!("violet: use it with VIOLET_SERVERS={servers}; Ctrl-C stops it");
+        lines.push(format!("use it with VIOLET_SERVERS={servers}; Ctrl-C stops it"));
+        announce(lines);
         return Ok(cluster.stand_by(interrupted));
     }
+    // The command's output must follow these lines.
+    let announcing = announce(lines);
+    if cluster.watch(interrupted, |_| announcing.is_finished().then_some(())).is_none() {
+        return Ok(INTERRUPTED_STATUS);
+    }
     cluster.run_command(plan, &files, interrupted)
+}
+
+/// Prints lines from another thread, because this one watches for signals and stdout may be stalled.
+fn announce(lines: Vec<String>) -> JoinHandle<()> {
+    std::thread::spawn(move || lines.iter().for_each(|line| println!("violet: {line}")))
 }
 
 /// What a shell reports for a process that SIGINT has ended.

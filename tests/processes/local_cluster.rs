@@ -2,7 +2,10 @@
 
 use crate::fixture::{self, Process, ports};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -24,6 +27,12 @@ fn cluster(directory: &Path, command: &[&str]) -> (Option<i32>, String) {
 fn processes(directory: &Path) -> Vec<Pid> {
     let pids = std::fs::read_to_string(directory.join("pids.txt")).expect("the list");
     pids.lines().map(|pid| Pid::from_raw(pid.parse().expect("a number")).expect("not 0")).collect()
+}
+
+fn started_processes(directory: &Path) -> Vec<Pid> {
+    let listed = || std::fs::read_to_string(directory.join("pids.txt")).unwrap_or_default();
+    fixture::wait_until("the nodes to start", || listed().lines().count() == usize::from(NODES));
+    processes(directory)
 }
 
 #[test]
@@ -79,13 +88,27 @@ impl Standing {
 fn a_node_that_is_killed_before_the_cluster_is_reported_ready_does_not_stop_the_others() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut cluster = Process::spawn(violet(directory.path()).stdout(Stdio::piped()));
-    let listed = || std::fs::read_to_string(directory.path().join("pids.txt")).unwrap_or_default();
-    fixture::wait_until("the nodes to start", || listed().lines().count() == usize::from(NODES));
-    let nodes = processes(directory.path());
+    let nodes = started_processes(directory.path());
     kill_process(nodes[0], Signal::KILL).expect("it runs");
     assert!(cluster.stdout_lines().any(|line| line.ends_with("Ctrl-C stops it")));
     assert!(nodes[1..].iter().all(|node| test_kill_process(*node).is_ok()));
     Standing(cluster).stop();
+}
+
+#[test]
+fn a_stalled_stdout_does_not_block_sigterm() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (stdout, _never_read) = UnixStream::pair().expect("a socket");
+    stdout.set_nonblocking(true).expect("a socket");
+    while (&stdout).write(b"x").is_ok() {}
+    stdout.set_nonblocking(false).expect("a socket");
+    let mut command = violet(directory.path());
+    let mut cluster = Standing(Process::spawn(command.stdout(OwnedFd::from(stdout)).stderr(Stdio::piped())));
+    // The report of a death shows that the start is over.
+    kill_process(started_processes(directory.path())[0], Signal::KILL).expect("it runs");
+    assert!(cluster.0.stderr_lines().any(|line| line.contains("node 0")));
+    cluster.0.signal(Signal::TERM);
+    assert_eq!(cluster.status(), Some(0));
 }
 
 #[test]
