@@ -22,6 +22,7 @@ impl Release {
         Self { name: "7f48d71", newest_frames: 7 },
         Self { name: "f78e63c", newest_frames: 8 },
         Self { name: "a5e218e", newest_frames: 9 },
+        Self { name: "c547472", newest_frames: 10 },
     ];
     /// The last one with only the default mode and no items, which scripts call `old`.
     pub const OLD: Self = Self { name: "5895255", newest_frames: 2 };
@@ -38,10 +39,12 @@ impl Release {
         ITEMS_SINCE <= self.newest_frames
     }
 
-    /// Those that lack them, and the others.
+    /// Those that lack them, and the others. A release with today's frames is left out, because it simulates as `new`.
     #[must_use]
     pub fn split() -> (&'static [Self], &'static [Self]) {
-        Self::ALL.split_at(Self::ALL.partition_point(|release| !release.has_all_modes()))
+        let older =
+            &Self::ALL[..Self::ALL.partition_point(|it| it.newest_frames < FrameVersions::OWN.newest)];
+        older.split_at(older.partition_point(|release| !release.has_all_modes()))
     }
 }
 

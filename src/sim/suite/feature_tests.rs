@@ -62,7 +62,8 @@ fn every_release_is_upgraded_in_every_mode_that_it_has() {
         include_str!("../../../Makefile").lines().find_map(|line| line.strip_prefix("RELEASE ?= "));
     assert!(promised.unwrap().split(' ').eq(Release::ALL.iter().map(|release| release.name)));
     let runs: Vec<_> = drawn("", FaultProfile::Upgrades).map(|features| features.names()).collect();
-    for release in Release::ALL {
+    let (early, later) = Release::split();
+    for release in early.iter().chain(later) {
         for mode in ["available", "memcached", "strict", "backups"] {
             let index = runs.iter().position(|names| names.contains(&release.name) && names.contains(&mode));
             assert_eq!(
