@@ -10,7 +10,18 @@ import unittest
 from pathlib import Path
 
 from release.process import Run
-from release.steps import NOT_IN_FORMAT, SCENARIOS, SPEED_FINDING, STEPS, Step, Verdict, judge
+from release.steps import (
+    EMULATOR_LIMITED,
+    LEAK,
+    NOT_IN_FORMAT,
+    SCENARIOS,
+    SPEED_FINDING,
+    STEPS,
+    Step,
+    Verdict,
+    judge,
+    missing,
+)
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -52,12 +63,31 @@ class Verdicts(unittest.TestCase):
         self.check(Verdict.FAILED, 2, slow + "  3 keys were lost\n", foreign_cpu=0.5)
 
     def test_a_missed_time_limit_is_undecided_only_on_a_busy_host(self):
-        for finding in "resumed: convergence was too slow: 69.0 s", "GETs of unchanged keys were slow: p95 1.2s":
+        for finding in [
+            "resumed: convergence was too slow: 69.0 s",
+            "GETs of unchanged keys were slow: p95 1.2s",
+            "resumed: member counts: after 60 s, 1 of 100 nodes do not report 100 members",
+            "resumed: repair did not finish: after 180 s 51 of 100 nodes are not responding",
+            "resumed: did not converge within 10 s: no wrong value; 39556 reads returned no value",
+            "resumed: 51 writes failed",
+            "resumed: full service took 281 s",
+        ]:
             late = f"BROKEN suspend in 176 s\n  {finding}\n"
             self.check(Verdict.FAILED, 2, late)
             self.check(Verdict.UNDECIDED, 2, late, foreign_cpu=0.5)
         wrong = "BROKEN suspend in 176 s\n  resumed: did not converge within 60 s: 3 stale values\n"
         self.check(Verdict.FAILED, 2, wrong, foreign_cpu=0.5)
+
+    def test_a_late_emulator_leaves_a_step_undecided_unless_it_leaked(self):
+        self.assertIn(EMULATOR_LIMITED, (ROOT / "planetlab/world/src/account.rs").read_text())
+        self.assertIn(LEAK, (ROOT / "planetlab/src/trial.rs").read_text())
+        late = f"✓ all steps passed\n{EMULATOR_LIMITED} 3 ms\n"
+        self.check(Verdict.UNDECIDED, 2, late)
+        self.check(Verdict.FAILED, 2, f"{late}{LEAK}namespace a\n", foreign_cpu=0.5)
+
+    def test_a_dynamically_linked_program_is_no_static_one(self):
+        self.assertEqual(missing("env static-env static-no-such-tool"), "static-env, static-no-such-tool")
+        self.assertIn("static-busybox", next(step.needs for step in STEPS if step.name == "k8s-check"))
 
     def test_the_scenarios_still_word_their_speed_findings_so(self):
         paths = [ROOT / "testclient/src/endure.rs", *(ROOT / "testclient/src/endure").rglob("*.rs")]

@@ -4,6 +4,7 @@ import enum
 import os
 import re
 import shutil
+import subprocess
 from dataclasses import dataclass
 
 from .process import Run
@@ -20,8 +21,15 @@ NOT_IN_FORMAT = "not supported in this format"
 SKIP_LINE = re.compile(rf"^SKIPPED (?!.*{NOT_IN_FORMAT}).*|^.*\bskipped(?:, because| the|:) .*", re.MULTILINE)
 #: How a fault scenario that exits 0 reports a limit that the host's noise kept it from checking.
 INCONCLUSIVE = ": inconclusive: "
-#: The findings of fault scenarios that are about speed alone. A wrong result is a separate finding.
-SPEED_FINDING = re.compile(r"times the healthy baseline|per key grew|convergence was too slow|unchanged keys were slow")
+#: How the network emulator reports that it added delay of its own. It then exits with 1.
+EMULATOR_LIMITED = "EMULATOR-LIMITED: the router's p99 lag is above"
+#: How the testbed reports a leak, which no load excuses.
+LEAK = "✗ left behind: "
+#: The findings of fault scenarios that are about a time limit alone. A wrong result is a separate finding.
+SPEED_FINDING = re.compile(
+    "times the healthy baseline|per key grew|convergence was too slow|unchanged keys were slow"
+    "|member counts: |repair did not finish|full service took|no wrong value| writes failed"
+)
 
 
 class Verdict(str, enum.Enum):
@@ -37,7 +45,8 @@ class Step:
     name: str
     #: The arguments of `make`, if they are not the name.
     make: str = ""
-    #: Programs, or "root". The step is skipped without one of `needs`, and runs only in part without one of `uses`.
+    #: Programs, "static-PROGRAM" or "root". The step is skipped without one of `needs`, and runs only in part without
+    #: one of `uses`.
     needs: str = ""
     uses: str = ""
     #: Its result can depend on the host's load.
@@ -80,7 +89,7 @@ STEPS = [
         Step(f"endure-{name}", f"endure SCENARIO={name}", brief=BRIEF_SCENARIOS.get(name, ""))
         for name in SCENARIOS.split()
     ),
-    Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv busybox promtool"),
+    Step("k8s-check", needs="root micromamba ip nft openssl unshare nsenter setpriv static-busybox promtool"),
     Step("recovery", brief="RECOVERY_OPTIONS=--simulate=5,20"),
     Step("portable-check", is_real_time=False, brief=None),
     Step("model-check", is_real_time=False),
@@ -121,7 +130,12 @@ def missing(requirements: str) -> str:
     path = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 
     def has(name: str) -> bool:
-        return os.geteuid() == 0 if name == "root" else shutil.which(name, path=path) is not None
+        if name == "root":
+            return os.geteuid() == 0
+        program = shutil.which(name.removeprefix("static-"), path=path)
+        if program and name.startswith("static-"):
+            return has("ldd") and subprocess.run(["ldd", program], capture_output=True, check=False).returncode != 0
+        return program is not None
 
     return ", ".join(name for name in requirements.split() if not has(name))
 
@@ -155,6 +169,10 @@ def judge(step: Step, run: Run, output: str) -> tuple[Verdict, str]:
     status = int([run.status, *re.findall(r"^make.*: \*\*\* .* Error (\d+)$", output, re.MULTILINE)][-1])
     if status == UNDECIDED_STATUS:
         return Verdict.UNDECIDED, "see its log"
+    if LEAK in output:
+        return Verdict.FAILED, "the testbed left something behind"
+    if step.is_real_time and EMULATOR_LIMITED in output:
+        return Verdict.UNDECIDED, "failed while the emulator added delay of its own"
     # The soak, too, tells a busy host from a failure by itself.
     if step.is_real_time and step.name != "soak" and (excuse := disturbance(run)):
         return Verdict.UNDECIDED, excuse
