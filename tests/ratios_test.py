@@ -14,7 +14,7 @@ class Ratios(unittest.TestCase):
     def test_the_tables_have_the_recorded_ratios(self):
         pages = ("docs/benchmarks.md", "docs/reference/benchmark-rows.md")
         page = "".join((ratios.ROOT / name).read_text(encoding="utf-8") for name in pages)
-        shown = dict(re.findall(r"^\| `([\w-]+)`(?: †)? \|.*\| ([\d.]+) \| [^|]+ \|$", page, re.MULTILINE))
+        shown = dict(re.findall(r"^\| `([\w-]+)` \|.*\| ([\d.]+) \| [^|]+ \|$", page, re.MULTILINE))
         # The manual gives the rows with a space in their name as rates, or in a sentence.
         expected = {name: f"{ratio.median:.2f}" for name, ratio in ratios.recorded().items() if " " not in name}
         self.assertEqual({name: shown.get(name) for name in expected}, expected)
