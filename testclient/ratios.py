@@ -95,7 +95,7 @@ GROUPS = {
     "Against etcd": {"strict-etcd": "Strict mode, fsynced, 3 nodes"},
 }
 #: Pixels: the picture's width, the plot's edges and top, and the height of a row.
-WIDTH, LEFT, RIGHT, TOP, STEP = 820, 330, 790, 84, 17
+WIDTH, LEFT, RIGHT, TOP, STEP = 820, 350, 790, 84, 17
 #: The ends of the logarithmic axis, and its ticks.
 LOWEST, HIGHEST, TICKS = 0.3, 12, (0.5, 1, 2, 4, 8)
 #: Differences under a tenth are ties.
