@@ -4,7 +4,8 @@
 //! value is unique and a key gets few writes, so no overwrite hides a loss.
 //!
 //! Invariant: a verdict follows from the settings, the injected faults and the clients' replies, never from a node's state.
-//! Only [`Write::is_shadowed`] is observed, because the manual makes a default `load` depend on tombstone GC.
+//! Two things are observed, and each only narrows an exception: [`Write::is_shadowed`], because the manual makes a default
+//! `load` depend on tombstone GC, and [`Write::refreshes`].
 
 mod exception;
 mod exceptions;
@@ -87,8 +88,8 @@ pub struct Write {
     pub reply: Reply,
     /// The last read that returned its value before it was replaced. In a cache, that may have written it again.
     pub last_hit: Option<Window>,
-    /// A read during a network partition may have found its value.
-    pub was_read_apart: bool,
+    /// The reads that may have found its value, and during which their node refreshed a record.
+    pub refreshes: Vec<Refresh>,
     /// Its index among the writes of its key, or that of the write whose value it loads.
     pub value: usize,
     /// The replicas of its key, in the placement that its client would get.
@@ -108,13 +109,22 @@ impl Write {
             window: Window { since, until: Instant::FAR },
             reply: Reply::Unknown,
             last_hit: None,
-            was_read_apart: false,
+            refreshes: Vec::new(),
             value,
             replicas: Vec::new(),
             is_reload: false,
             is_shadowed: false,
         }
     }
+}
+
+/// A read in a cache that may have written a value again.
+#[derive(Clone, Copy, Debug)]
+pub struct Refresh {
+    /// The node that was asked.
+    pub via: usize,
+    /// Until its reply.
+    pub window: Window,
 }
 
 /// One read that was answered.

@@ -242,24 +242,41 @@ fn seeds_that_found_rare_faults_pass() {
     }
 }
 
+/// A run with the defaults of `violet sim`, which must keep all claims.
+fn passing_run(seed: u64) -> swarm::Run {
+    let (draw, geometry, trouble) = (Draw::All, Geometry::STANDARD, Duration::from_secs(10));
+    let options = Options { draw, geometry, trouble, ..options(seed, None) };
+    let run = swarm::run(&options);
+    assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+    run
+}
+
 #[test]
-fn seeds_that_reach_documented_exceptions_pass() {
-    let seeds = [
-        // A power cut spares a joining node, and leaves a write only on the disk of the replica that restarts last.
-        96_000_423,
-        // A snapshot follows a REMOVE whose retry has executed again on the other side of a network partition.
-        96_001_641,
-        // All replicas lose power, and a former fallback replica has a later value than the node that answers.
-        83_100_021,
-        // A cache node misses a write while it is down, starts behind a network partition, and refreshes the earlier value.
-        83_100_071,
-    ];
-    for seed in seeds {
-        let (draw, geometry, trouble) = (Draw::All, Geometry::STANDARD, Duration::from_secs(10));
-        let options = Options { draw, geometry, trouble, ..options(seed, None) };
-        let run = swarm::run(&options);
-        assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+fn histories_that_reach_documented_exceptions_pass() {
+    for (script, exception) in [
+        (include_str!("../scenarios/stale_read_while_holders_are_down.txt"), "copies-unavailable"),
+        (include_str!("../scenarios/stale_read_beside_former_fallback.txt"), "copies-unavailable"),
+        (include_str!("../scenarios/cache_majority_undoes_write.txt"), "cache-refresh"),
+    ] {
+        let played = play(script).expect("a script");
+        assert!(
+            played.contains(&format!("exceptions\n  {exception}")) && !played.contains("FAILED"),
+            "{played}"
+        );
     }
+    // A snapshot follows a REMOVE whose retry has executed again on the other side of a network partition.
+    let findings = passing_run(96_001_641).findings;
+    assert!(0 < findings.snapshots && findings.retries.to_string().contains("other-side"), "{findings:?}");
+}
+
+/// A cache node misses a write while it is down, and starts behind a network partition.
+#[test]
+fn a_minority_of_a_cache_refreshes_nothing() {
+    let findings = passing_run(83_100_071).findings;
+    assert!(
+        0 < findings.script_reads && !findings.exceptions.to_string().contains("cache-refresh"),
+        "{findings:?}"
+    );
 }
 
 /// One replica has restarted empty, one is paused, and the worker of the third stalls for longer than `suspect-after-ms`.

@@ -19,7 +19,7 @@ pub enum Exception {
     ReplicasAbsent,
     /// A returning member keeps a value that it stored while it was out of contact.
     StoredApart,
-    /// A read in a cache has written a value again during a network partition.
+    /// A read in a cache has written a value again, through a majority that lacked a later write.
     CacheRefresh,
     /// A tombstone that some member still held has won over a default `load`.
     HeldTombstone,

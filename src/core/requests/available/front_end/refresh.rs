@@ -2,12 +2,13 @@
 //!
 //! This begins once any member is nearly full. The new version lies up to 2 s in the past, so that a write through
 //! another coordinator wins during a failover.
+//!
+//! Invariant: a node refreshes only while it reaches more than half of the members that have not left.
 
 use super::FrontEnd;
 use crate::cluster::Turn;
 use crate::ids::Version;
 use crate::metrics::Metric;
-use crate::replica::state::Network;
 use crate::requests::op::{LocalCommand, OwnedOp, ReplyTo};
 use violet_client::wire::item::{Command, Expiry, Verb};
 use violet_client::{Key, MessageId};
@@ -23,12 +24,9 @@ impl FrontEnd {
 
     #[cold]
     fn refresh(&self, turn: &mut Turn<'_>, key: &Key, version: Version) {
-        // On the minority side of a network partition, the new version would supersede the majority's writes.
-        let is_isolated = self.shared.states.condition().network != Network::Connected && {
-            let members = (0..).zip(turn.view.members()).filter(|(_, member)| !member.has_left());
-            2 * members.clone().filter(|(index, _)| turn.is_usable(*index)).count() < members.count()
-        };
-        if is_isolated {
+        // The absent members may have later writes, which the new version would supersede.
+        let members = (0..).zip(turn.view.members()).filter(|(_, member)| !member.has_left());
+        if 2 * members.clone().filter(|(index, _)| turn.is_usable(*index)).count() <= members.count() {
             return;
         }
         turn.outbox.count(Metric::ItemsRefreshed);
