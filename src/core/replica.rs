@@ -26,6 +26,7 @@ pub mod reconcile;
 mod removals;
 pub mod restore;
 pub mod state;
+pub mod steps;
 pub mod tokens;
 pub mod transfer;
 pub mod unreplicated;
@@ -77,6 +78,8 @@ pub struct Replica {
     pub expiry: Expiry,
     /// The eviction floor.
     pub eviction: Eviction,
+    /// The size of background steps.
+    pub steps: steps::Steps,
     /// The results of recent counter commands.
     pub numbers: Arc<Numbers>,
     drops: drops::Allowance,
@@ -115,6 +118,7 @@ impl Replica {
             retained: Arc::default(),
             expiry: Expiry::new(true),
             eviction: Eviction::default(),
+            steps: steps::Steps::default(),
             numbers: Numbers::new(Arc::new(Budget::new(0)), Duration::ZERO).into(),
             copy_threads: std::sync::OnceLock::new(),
             wipe_floor: AtomicU64::new(0),

@@ -124,10 +124,10 @@ impl TombstoneGc {
         }
     }
 
-    /// Collects a batch of tombstones, and now and then expires hints.
-    pub(super) fn sweep(&self, turn: &mut Turn<'_>) {
+    /// Collects a batch of tombstones, and now and then expires hints. Returns how many tombstones it has examined.
+    pub(super) fn sweep(&self, turn: &mut Turn<'_>) -> usize {
         if !self.states.condition().has_joined() {
-            return;
+            return 0;
         }
         if self.horizon.is_due(turn.now) {
             let tombstones_from = self.tombstones_from(turn).as_nanos();
@@ -142,10 +142,12 @@ impl TombstoneGc {
             turn.outbox.count_many(Metric::HintsDropped, expired as u64);
         }
         let horizons = self.horizons(turn);
+        let mut marked = 0;
         if !horizons.goes_by_age && !self.is_strict {
+            marked = self.mark_acknowledged();
             self.review_acknowledgements(turn);
         }
-        self.replica.sweep(horizons);
+        marked + self.replica.sweep(horizons)
     }
 
     fn horizons(&self, turn: &Turn<'_>) -> Horizons {

@@ -23,10 +23,9 @@ const EVICTED_SHARE: usize = 32;
 const SAMPLED: usize = 512;
 /// Sampling stops once it has seen this many tombstones.
 const SAMPLED_TOMBSTONES_MAX: usize = 16_384;
-/// A background step ends after dropping this many records or visiting [`PAGES_MAX`] pages: a few milliseconds.
-const DROPPED_MAX: usize = 16_384;
+/// A background step visits at most this many pages: a few milliseconds.
 const PAGES_MAX: usize = 2_048;
-/// Replaces [`DROPPED_MAX`] while writes drop records themselves. A long background step would only delay them.
+/// The most records that a background step drops while writes drop records themselves. A longer one would only delay them.
 const DROPPED_MAX_BESIDE_WRITES: usize = 1_024;
 /// A write that does not fit drops this many records, so that the next few writes find memory.
 const DROPPED_AT_ONCE: usize = 16;
@@ -297,8 +296,11 @@ impl Replica {
 
     fn sweep_in_background(&self) {
         let (eviction, mut shard, mut dropped) = (&self.eviction, 0, 0);
-        let dropped_max =
-            if eviction.dropped.load(Relaxed) == 0 { DROPPED_MAX } else { DROPPED_MAX_BESIDE_WRITES };
+        let dropped_max = if eviction.dropped.load(Relaxed) == 0 {
+            self.steps.records_max()
+        } else {
+            DROPPED_MAX_BESIDE_WRITES
+        };
         for _ in 0..PAGES_MAX {
             let floor = eviction.floor();
             if dropped_max <= dropped || eviction.has_swept(floor) || !self.journal.admits_gc() {
@@ -363,6 +365,7 @@ pub fn is_nearly_full(live_bytes: u64, capacity_bytes: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::steps::RECORDS_MAX;
     use crate::replica::write::tests::{remove, replica_of_items, replica_with, set};
 
     #[test]
@@ -410,7 +413,7 @@ mod tests {
 
     #[test]
     fn a_sweep_stops_at_its_limit_and_the_next_ones_continue() {
-        let (replica, items) = (replica_of_items(2 * DROPPED_MAX), 2 * DROPPED_MAX as u64);
+        let (replica, items) = (replica_of_items(2 * RECORDS_MAX), 2 * RECORDS_MAX as u64);
         replica.raise_floor(u64::MAX);
         let dropped = [(); 3].map(|()| replica.sweep_evicted(false));
         assert!((items / 3..items * 3 / 4).contains(&dropped[0]), "{dropped:?}");

@@ -17,10 +17,6 @@ use violet_client::Key;
 
 /// The most pages that one scan visits: a few milliseconds.
 const PAGES_MAX: usize = 2_048;
-/// A background step ends once it has found this many expired items.
-const DELETED_MAX: usize = 16_384;
-/// Replaces [`DELETED_MAX`] in the default mode while clients are active. All replicas take the step at once, so no other can answer.
-const DELETED_MAX_BESIDE_CLIENTS: usize = 4_096;
 /// A write that does not fit deletes about this many expired items, so that the next few writes find memory.
 const DELETED_AT_ONCE: usize = 32;
 
@@ -55,8 +51,6 @@ pub struct Expiry {
     pub(super) hides: bool,
     /// The last background step found more expired items than it could delete.
     has_backlog: AtomicBool,
-    /// Clients have sent requests since the step before the last.
-    has_clients: AtomicBool,
     /// The items deleted since the count was last taken.
     buried: AtomicU64,
     /// The [`PageId`] at which the next background step starts.
@@ -109,11 +103,6 @@ impl Expiry {
         (1..=self.certain_ms.load(Relaxed)).contains(&expires_at)
     }
 
-    /// Records whether clients are active, so that the next background step stays short.
-    pub fn note_clients(&self, has_clients: bool) {
-        self.has_clients.store(has_clients, Relaxed);
-    }
-
     /// Whether expired items are waiting for the next background step.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
@@ -145,8 +134,7 @@ impl Replica {
     ) {
         let expiry = &self.expiry;
         let (start, now_ms) = (PageId(expiry.next_page.load(Relaxed)), expiry.certain_ms.load(Relaxed));
-        let is_short = expiry.hides && expiry.has_clients.load(Relaxed);
-        let deleted_max = if is_short { DELETED_MAX_BESIDE_CLIENTS } else { DELETED_MAX };
+        let deleted_max = self.steps.records_max();
         let work = self.scan_expired(start, now_ms, deleted_max, &deletion, &mut delete);
         expiry.next_page.store(work.next.0, Relaxed);
         let is_unfinished = work.has_reached(deleted_max) || work.deleted < work.found;
@@ -241,11 +229,12 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::steps::{RECORDS_MAX, RECORDS_MAX_BESIDE_CLIENTS};
     use crate::replica::write::tests::{key, replica_of_items, set};
 
     #[test]
     fn a_scan_stops_at_its_limit_and_the_next_ones_continue() {
-        let (replica, items) = (replica_of_items(3 * DELETED_MAX), 3 * DELETED_MAX as u64);
+        let (replica, items) = (replica_of_items(3 * RECORDS_MAX), 3 * RECORDS_MAX as u64);
         assert_eq!(replica.bury_expired(), 0);
         replica.expiry.set_now(ExpiryTime::Median(1));
         let steps = [(); 4].map(|()| (replica.bury_expired(), replica.expiry.has_backlog()));
@@ -255,11 +244,11 @@ mod tests {
 
     #[test]
     fn a_step_is_shorter_beside_clients() {
-        let replica = replica_of_items(DELETED_MAX);
+        let replica = replica_of_items(RECORDS_MAX);
         replica.expiry.set_now(ExpiryTime::Median(1));
-        replica.expiry.note_clients(true);
+        replica.steps.note_clients(true);
         let buried = replica.bury_expired() as usize;
-        assert!((DELETED_MAX_BESIDE_CLIENTS..DELETED_MAX / 2).contains(&buried), "{buried}");
+        assert!((RECORDS_MAX_BESIDE_CLIENTS..RECORDS_MAX / 2).contains(&buried), "{buried}");
         assert!(replica.expiry.has_backlog());
     }
 

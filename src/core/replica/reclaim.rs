@@ -18,8 +18,6 @@ const CAPACITY_PER_TOMBSTONE: usize = 2_048;
 const CAPACITY_PER_KEPT_TOMBSTONE: usize = 1_024;
 /// Capacity checks leave this fraction (1/n) to acknowledged tombstones that a layout change copies.
 const COPIED_SHARE: usize = 32;
-/// A background step ends after this many tombstones of one kind: a few milliseconds.
-const COLLECTED_MAX: usize = 16_384;
 
 /// The version times before which tombstones may be collected.
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,8 +64,8 @@ impl Gc {
 }
 
 impl Replica {
-    /// Adopts new horizons, and collects some of the tombstones behind them.
-    pub fn sweep(&self, horizons: Horizons) {
+    /// Adopts new horizons, and collects some of the tombstones behind them. Returns how many it has examined.
+    pub fn sweep(&self, horizons: Horizons) -> usize {
         let keeps_expiries = horizons.lacks_receipts
             && self.usage().by_kind[Tombstone::Expiry as usize]
                 < self.memory_bytes() / CAPACITY_PER_KEPT_TOMBSTONE;
@@ -77,25 +75,26 @@ impl Replica {
         self.gc.urgent_deletes.store(horizons.urgent_deletes, Relaxed);
         self.gc.urgent_expiries.store(urgent_expiries, Relaxed);
         self.gc.goes_by_age.store(horizons.goes_by_age, Relaxed);
-        self.collect_while(Tombstone::Expiry, expiries, || true);
-        self.engine.sweep(horizons.deletes);
+        let mut collected = self.collect_while(Tombstone::Expiry, expiries, || true);
+        collected += self.engine.sweep(horizons.deletes);
         let usage = self.usage();
         if usage.tombstones == 0 {
-            return self.gc.has_many_tombstones.store(false, Relaxed);
+            self.gc.has_many_tombstones.store(false, Relaxed);
+            return collected;
         }
         let memory_bytes = self.memory_bytes();
         let would_be_copied =
             horizons.is_rebalancing && memory_bytes / COPIED_SHARE < usage.reclaimable_bytes;
         let is_short = || self.engine.is_short() || self.journal.is_disk_full();
-        self.collect_while(Tombstone::Acknowledged, horizons.urgent_deletes, || {
+        collected += self.collect_while(Tombstone::Acknowledged, horizons.urgent_deletes, || {
             would_be_copied || is_short()
         });
-        self.collect_while(
+        collected += self.collect_while(
             Tombstone::Acknowledged,
             horizons.urgent_deletes.min(self.reclaimed_until()),
             || true,
         );
-        self.collect_while(Tombstone::Transient, horizons.urgent_deletes, is_short);
+        collected += self.collect_while(Tombstone::Transient, horizons.urgent_deletes, is_short);
         let surplus = match (horizons.goes_by_age, self.eviction.is_on()) {
             (true, _) => usize::MAX,
             (false, true) => 0,
@@ -104,21 +103,23 @@ impl Replica {
         };
         self.gc.surplus.store(surplus, Relaxed);
         self.gc.has_many_tombstones.store(memory_bytes / CAPACITY_PER_TOMBSTONE <= usage.tombstones, Relaxed);
+        collected
     }
 
     fn memory_bytes(&self) -> usize {
         self.tiered().map_or_else(|| self.capacity_bytes(), Tiered::memory_capacity_bytes)
     }
 
-    fn collect_while(&self, kind: Tombstone, older_than: u64, is_wanted: impl Fn() -> bool) {
+    fn collect_while(&self, kind: Tombstone, older_than: u64, is_wanted: impl Fn() -> bool) -> usize {
         let mut collected = 0;
-        while collected < COLLECTED_MAX
+        while collected < self.steps.records_max()
             && is_wanted()
             && self.journal.admits_gc()
             && let count @ 1.. = self.collect(kind, older_than)
         {
             collected += count;
         }
+        collected
     }
 
     fn collect(&self, kind: Tombstone, older_than: u64) -> usize {
@@ -147,14 +148,16 @@ impl Replica {
         0 < count
     }
 
-    /// Marks a bounded number of tombstones as acknowledged, and takes the finished partitions off the list.
-    pub fn acknowledge_tombstones(&self, partitions: &mut Vec<u16>, older_than: u64) {
+    /// Marks a bounded number of tombstones as acknowledged, and takes the finished partitions off the list. Returns
+    /// how many it has examined.
+    pub fn acknowledge_tombstones(&self, partitions: &mut Vec<u16>, older_than: u64) -> usize {
         let mut marked = 0;
-        while let Some(&partition) = partitions.last().filter(|_| marked < COLLECTED_MAX) {
+        while let Some(&partition) = partitions.last().filter(|_| marked < self.steps.records_max()) {
             let count = self.engine.acknowledge_tombstones(partition, older_than);
             partitions.pop_if(|_| count == 0);
             marked += count;
         }
+        marked
     }
 
     /// See [`Engine::set_departures`](crate::storage::Engine::set_departures).
@@ -241,6 +244,7 @@ mod tests {
     use super::*;
     use crate::replica::eviction::ACTIVATED;
     use crate::replica::expiry::ExpiryTime;
+    use crate::replica::steps::RECORDS_MAX;
     use crate::replica::write::tests::{key, remove, replica_of_items, replica_with, set};
 
     #[test]
@@ -288,13 +292,13 @@ mod tests {
 
     #[test]
     fn a_step_collects_a_bounded_number_of_expiry_tombstones() {
-        let replica = replica_of_items(2 * COLLECTED_MAX);
+        let replica = replica_of_items(2 * RECORDS_MAX);
         replica.expiry.set_now(ExpiryTime::Median(1));
         while 0 < replica.bury_expired() {}
         let left = [2, 3, 3].map(|expiries| {
             replica.sweep(Horizons { expiries, ..Horizons::default() });
             replica.usage().tombstones
         });
-        assert_eq!(left, [2 * COLLECTED_MAX, COLLECTED_MAX, 0]);
+        assert_eq!(left, [2 * RECORDS_MAX, RECORDS_MAX, 0]);
     }
 }

@@ -52,3 +52,44 @@ fn a_node_full_of_expired_items_refuses_no_write() {
         assert_eq!(play(&script).unwrap().matches("STORED").count(), 500, "{mode}");
     }
 }
+
+#[test]
+fn expiry_and_flushes_take_many_short_steps_beside_clients() {
+    let requests = |count: usize| "gets 5 via n0\nrun 5ms\nrecords\n".repeat(count);
+    let flush = format!("{}mc n0 flush_all", requests(40));
+    for (mode, removal) in [("", "run 19700ms"), ("consistency=strict", "run 19700ms"), ("", &flush)] {
+        let sets: String = (0..60_000).map(|it| format!("set o{it} 0 20 1 noreply; x; ")).collect();
+        let script = format!(
+            "nodes 1 format=2 memcached-flush=on {mode}\nmc n0 {sets}mn\n{removal}\n{}",
+            requests(150)
+        );
+        let played = play(&script).unwrap();
+        let keys: Vec<usize> = played
+            .lines()
+            .filter_map(|line| line.strip_prefix("  n0 ")?.split_once('+')?.0.parse().ok())
+            .collect();
+        let is_gradual = keys.windows(2).all(|pair| pair[0] - pair[1] < 5_000);
+        assert!(keys[0] == 60_000 && is_gradual && keys.last() == Some(&0), "{mode}: {keys:?}");
+    }
+}
+
+#[test]
+fn a_full_node_keeps_the_tombstones_that_an_absent_member_lacks_unless_an_older_release_runs() {
+    for (release, tombstones) in [("", "  n0 20, n1 20\n"), ("release=7f48d71 upgraded=0", "  none\n")] {
+        let script = format!(
+            "nodes 3 memory=short {release}\nputs 20 via n0\nrun 1s\ncrash n2\nrun 3s\n\
+             removes 20 via n0\nrun 30s\nfill 9000 via n0\nrun 2s\nfill 9000 via n0\ntombstones"
+        );
+        let played = play(&script).unwrap();
+        assert!(played.ends_with(tombstones), "{played}");
+    }
+}
+
+#[test]
+fn a_restarted_node_gives_its_writes_another_writer_and_later_times() {
+    let text = "nodes 1 data=yes\nput before=v via n0\nrun 1s\ncrash n0\nclock n0 -10s\nstart n0\nrun 2s\nput after=v via n0";
+    let world = super::script::run(text, Bugs::default(), false).unwrap().world.unwrap();
+    let [before, after] =
+        ["before", "after"].map(|key| world.hosts[0].version_of(&super::client::key_of(key)).unwrap());
+    assert!(before.writer != after.writer && before.time < after.time, "{before:?} {after:?}");
+}

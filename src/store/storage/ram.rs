@@ -377,7 +377,7 @@ impl Engine for Ram {
         shard.lock().agree(slot, up_to);
     }
 
-    fn sweep(&self, older_than: u64) {
+    fn sweep(&self, older_than: u64) -> usize {
         let (mut swept, mut has_backlog) = (0, true);
         while has_backlog && swept < SWEEP_CALL_MAX {
             has_backlog = false;
@@ -391,6 +391,7 @@ impl Engine for Ram {
             }
         }
         self.trim();
+        swept
     }
 
     fn collect(&self, kind: Tombstone, older_than: u64) -> usize {

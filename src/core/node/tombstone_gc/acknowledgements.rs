@@ -62,11 +62,16 @@ impl Round {
 }
 
 impl TombstoneGc {
-    /// Advances the rounds, and marks what they have acknowledged.
+    /// Marks some of the tombstones that the rounds have acknowledged, and returns how many it has examined.
+    pub(super) fn mark_acknowledged(&self) -> usize {
+        let (partitions, older_than) = &mut self.acknowledgements.lock().to_mark;
+        self.replica.acknowledge_tombstones(partitions, *older_than)
+    }
+
+    /// Advances the rounds.
     pub(super) fn review_acknowledgements(&self, turn: &mut Turn<'_>) {
         let state = &mut *self.acknowledgements.lock();
         state.fsync_age.advance(turn.now, self.replica.journal.log());
-        self.replica.acknowledge_tombstones(&mut state.to_mark.0, state.to_mark.1);
         if DEPARTURES_EVERY <= turn.now.since(state.departures_at) {
             state.departures_at = turn.now;
             let has_absences = self.review_departures(turn, state);

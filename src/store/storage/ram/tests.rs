@@ -179,7 +179,7 @@ fn wiping_and_sweeping_give_the_memory_back() {
     engine.sweep(3);
     assert_eq!(engine.usage().tombstones, 999, "nothing is agreed");
     agree_on_all(&engine, 2);
-    (0..1_000 / SWEEP_MAX + 1).for_each(|_| engine.sweep(3));
+    (0..1_000 / SWEEP_MAX + 1).for_each(|_| _ = engine.sweep(3));
     assert_eq!((engine.usage().keys, engine.usage().tombstones), (1_001, 0));
     assert_eq!(get(&engine, 0).as_deref(), Some(&b"back"[..]));
     assert_eq!(budget.used_bytes(), engine.usage().held_bytes);

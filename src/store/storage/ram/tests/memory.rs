@@ -42,7 +42,7 @@ fn deletes_end_a_shortage_and_return_chunks() {
     assert_eq!((fill(3), engine.is_short()), (stored, true));
     (0..stored).for_each(|number| assert_ne!(remove(&engine, number, 4), Written::NoSpace));
     agree_on_all(&engine, 4);
-    (0..2).for_each(|_| engine.sweep(5));
+    (0..2).for_each(|_| _ = engine.sweep(5));
     assert_eq!(budget.used_bytes() / CHUNK_BYTES, 2, "the slack and the hysteresis");
 }
 
@@ -59,7 +59,7 @@ fn scattered_deletes_free_memory_for_any_size_and_shard() {
             kept.push((group[0], length));
             group[1..].iter().for_each(|number| _ = engine.undo(round, &key(*number), at(1)));
         }
-        (0..4).for_each(|_| engine.sweep(0));
+        (0..4).for_each(|_| _ = engine.sweep(0));
         assert!(budget.used_bytes() < engine.usage().live_bytes + 2 * CHUNK_BYTES, "{length}");
     }
     assert!(kept.iter().all(|&(number, length)| get(&engine, number) == Some(pattern(number, length))));

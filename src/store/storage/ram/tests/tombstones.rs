@@ -145,7 +145,7 @@ fn tombstones_take_no_memory_once_they_are_gone() {
     remove(&engine, 64 * 20_000, 9);
     let chunks_bytes = budget.used_bytes() / CHUNK_BYTES * CHUNK_BYTES;
     engine.agree(0, 9);
-    (0..20_000 / SWEEP_MAX + 1).for_each(|_| engine.sweep(9));
+    (0..20_000 / SWEEP_MAX + 1).for_each(|_| _ = engine.sweep(9));
     assert_eq!(engine.usage().tombstones, 1);
     assert!(engine.usage().live_bytes < 1_000);
     // The page bounds stay.
