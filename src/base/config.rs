@@ -82,8 +82,9 @@ settings! {
         "Member ID of this node: a name, or an ID of 16 hexadecimal digits. If empty, the ID is the one stored in \
          the data directory, or derives from the address.";
     bootstrap_expect "bootstrap-expect": usize, "nodes", "0", range(0, 4_096),
-        "A node without stored cluster state stays unready until it reaches a running cluster, or until this many \
-         nodes, itself included, reach each other. With 0 or 1 it may start a cluster alone.";
+        "A node without data stays unready until it reaches a running cluster, or until this many \
+         nodes, itself included, reach each other. With 0 or 1 it may start a cluster alone. Above 1, a node \
+         with data also waits beyond await-members-s while no other seed's name resolves and no member has answered.";
     separate_cluster "separate-cluster": Label, "name", "", range(1, 32),
         "Run as part of a separate cluster of this name, which never contacts the cluster that the data directory \
          was copied from. The directory remembers the name; this cannot be undone.";
@@ -219,7 +220,8 @@ settings! {
         "A node that was paused or starved of CPU for longer than this stops serving until it has caught \
          up. It is capped at 6/7 of the peers' lowest suspect-after-ms, with a warning.";
     max_clock_offset_ms "max-clock-offset-ms": u64, "ms", "30000", range(1_000, 86_400_000),
-        "A clock that differs from the median of all member clocks by more than this is reported and not used for versions.";
+        "A clock that differs from the median of all member clocks by more than this is reported and not used for versions. \
+         A larger step of a running node's system clock is reported too.";
     stale_after_ms "stale-after-ms": u64, "ms", "2000", range(100, 60_000),
         "Peer frames in flight for longer than this are dropped.";
     patience_ms "patience-ms": u64, "ms", "2000", range(50, 60_000),

@@ -18,12 +18,13 @@ use violet::server::startup::{self, preflight};
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let (mut config, _) = settings::load(matches)?;
     let credentials = Credentials::load(&config)?;
-    let (boot, unknown) = resolve::try_boot(matches, &mut config, &credentials, Clock::start())?
+    let (boot, unused) = resolve::try_boot(matches, &mut config, &credentials, Clock::start())?
         .map_err(Failure::Unresolved)?;
     Options::new(&config, &credentials).check(config.admin)?;
     preflight::check(&config, &boot)?;
     warn(&config, &credentials, &boot.members);
-    unknown.iter().for_each(|why| notice(&format!("warning: servers: {why}")));
+    unused.skipped.iter().for_each(|why| notice(&format!("warning: {why}")));
+    unused.unknown.iter().for_each(|why| notice(&format!("warning: servers: {why}")));
     settings::unknown_variables().for_each(|line| notice(&line));
     println!("violet: the settings are valid");
     Ok(ExitCode::SUCCESS)

@@ -10,13 +10,12 @@ use violet::node::Boot;
 use violet::server::credentials::Credentials;
 use violet::server::{Clock, startup};
 use violet_cli_support::text;
-use violet_client::servers::ServersError;
 
 /// The initial and the longest delay between lookups. The delay doubles with each retry.
 const DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 
-/// The startup state and the seeds that did not resolve, or the lookup that must succeed first.
-pub type Booted = Result<(Boot, Vec<ServersError>), String>;
+/// The startup state and the seeds that are not part of it, or the lookup that must succeed first.
+pub type Booted = Result<(Boot, startup::Unused), String>;
 
 /// Resolves the node's own address into `config`, and the seed list.
 pub fn try_boot(

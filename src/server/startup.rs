@@ -9,6 +9,7 @@ pub(crate) mod heartbeat;
 pub mod huge_pages;
 pub(crate) mod id_negotiation;
 pub(crate) mod loading;
+pub mod loopback;
 pub mod preflight;
 pub(crate) mod resources;
 pub(crate) mod self_test;
@@ -58,6 +59,8 @@ pub enum BootError {
         "advertise: {advertise} and the listen address {listen} are different members in servers; list this node once"
     )]
     TwoIdentities { advertise: SocketAddr, listen: SocketAddr },
+    #[error(transparent)]
+    Loopback(#[from] loopback::Unreachable),
     #[error("durability: sync needs a data directory; set data")]
     SyncWithoutData,
     #[error(transparent)]
@@ -109,23 +112,33 @@ pub struct Listed {
     pub members: Vec<(SocketAddr, Site)>,
     /// One error per host name that does not resolve now.
     pub unknown: Vec<ServersError>,
+    /// One warning per loopback seed that was left out.
+    pub skipped: Vec<String>,
+    /// Why some seed cannot reach this node.
+    pub unreachable: Option<loopback::Unreachable>,
 }
 
-/// The node's startup state, and the seeds that did not resolve.
+/// The entries of the seed list that a starting node does not use.
+#[derive(Debug)]
+pub struct Unused {
+    /// See [`Listed::unknown`].
+    pub unknown: Vec<ServersError>,
+    /// See [`Listed::skipped`].
+    pub skipped: Vec<String>,
+}
+
+/// The node's startup state, and the seeds that are not part of it.
 ///
 /// # Errors
 /// [`BootError`] when a file cannot be used, or the settings do not fit together.
-pub fn boot(
-    config: &Config,
-    credentials: &Credentials,
-    now: Instant,
-) -> Result<(Boot, Vec<ServersError>), BootError> {
+pub fn boot(config: &Config, credentials: &Credentials, now: Instant) -> Result<(Boot, Unused), BootError> {
     check_addresses(config)?;
     check_storage(config)?;
     let cluster_config = cluster_config(config, credentials)?;
     let [client_keys, read_only_keys] =
         [Role::Client, Role::ReadOnly].map(|role| credentials.secrets.keys(role));
-    let Listed { members: list, mut unknown } = members(config)?;
+    let Listed { members: list, mut unknown, skipped, unreachable } = members(config)?;
+    unreachable.map_or(Ok(()), Err)?;
     let members: Vec<SocketAddr> = list.iter().map(|(address, _)| *address).collect();
     let sites = list.into_iter().filter(|(_, site)| !site.is_none()).collect();
     check_port(config, &members)?;
@@ -153,7 +166,7 @@ pub fn boot(
             log,
             huge_pages: true,
         },
-        unknown,
+        Unused { unknown, skipped },
     ))
 }
 
@@ -171,10 +184,10 @@ fn cluster_config(
         .with_backup_keys(secrets.keys(Role::Backup)))
 }
 
-/// Whether the node may start although no other seed resolves: it has stored cluster state, or `bootstrap-expect=1`.
+/// Whether the node may start although no other seed resolves: it has data, or `bootstrap-expect=1`.
 fn may_start_alone(config: &Config) -> bool {
     let stored = || PersistedState::peek(&mut data::files_to_peek(config.data.as_ref()?).ok()?).ok()?;
-    config.bootstrap_expect == 1 || stored().is_some_and(|(state, _)| state != PersistedState::default())
+    config.bootstrap_expect == 1 || stored().is_some_and(|(state, _)| state.has_data())
 }
 
 /// Refuses storage settings that do not fit together.
@@ -318,9 +331,9 @@ fn is_exposed(config: &Config) -> bool {
 pub fn members(config: &Config) -> Result<Listed, BootError> {
     let own = config.address();
     let Some(path) = &config.servers else {
-        return Ok(Listed { members: vec![(own, Site::default())], unknown: Vec::new() });
+        return Ok(Listed { members: vec![(own, Site::default())], ..Listed::default() });
     };
-    parse_members(path, &list_text(path)?, config.listen.is_ipv4())
+    parse_members(path, &list_text(path)?, own)
 }
 
 /// The address of the entry at this zero-based position. Of a name's addresses, one of this machine is preferred.
@@ -361,13 +374,15 @@ fn list_text(path: &Path) -> Result<String, BootError> {
 }
 
 /// Parses and resolves a seed list. It refuses duplicates, and addresses of another family than the node's socket.
-fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, BootError> {
-    let path = path.display().to_string();
+fn parse_members(path: &Path, text: &str, own: SocketAddr) -> Result<Listed, BootError> {
+    let (path, is_ipv4) = (path.display().to_string(), own.is_ipv4());
     let family = if is_ipv4 { Family::V4 } else { Family::V6 };
-    let servers::Found { servers, unknown } = servers::find_in_file_for(&path, text, family)?;
-    if MEMBERS_MAX < servers.len() {
-        return Err(BootError::TooManyMembers { path, count: servers.len() });
+    let mut found = servers::find_in_file_for(&path, text, family)?;
+    if MEMBERS_MAX < found.servers.len() {
+        return Err(BootError::TooManyMembers { path, count: found.servers.len() });
     }
+    let skipped = loopback::skip_seeds(own, &mut found);
+    let servers::Found { servers, unknown } = found;
     let mut members: Vec<(SocketAddr, Site)> = Vec::with_capacity(servers.len());
     for server in &servers {
         if server.address.is_ipv4() != is_ipv4 {
@@ -382,7 +397,7 @@ fn parse_members(path: &Path, text: &str, is_ipv4: bool) -> Result<Listed, BootE
         };
         members.push((server.address, site));
     }
-    Ok(Listed { members, unknown })
+    Ok(Listed { members, unknown, skipped, unreachable: loopback::check_own_address(own, &servers) })
 }
 
 #[cfg(test)]
@@ -391,7 +406,7 @@ mod tests {
     use std::path::PathBuf;
 
     fn check(text: &str) -> Result<String, BootError> {
-        let members = parse_members(Path::new("s.txt"), text, true)?.members;
+        let members = parse_members(Path::new("s.txt"), text, Config::default().listen)?.members;
         let text = |(address, site): &(SocketAddr, Site)| match site.is_none() {
             true => address.to_string(),
             false => format!("{address}={site}"),

@@ -78,3 +78,15 @@ fn the_check_tries_the_partitions_the_port_and_the_lock() {
     let _taken = UdpSocket::bind(node.address).unwrap();
     assert!(refusal_of(&mut node.serve(&[strict, "--check"])).contains("in use"));
 }
+
+#[test]
+fn a_loopback_node_with_a_seed_on_another_machine_is_refused() {
+    let node = Stopped::with_keys(1, &[]);
+    // 203.0.113.0/24 is reserved for documentation. The node exits before it sends anything.
+    let servers = format!("--servers={},203.0.113.2:4410", node.address);
+    node.check(
+        &[&servers],
+        2,
+        "is loopback, so the seed 203.0.113.2:4410 on another machine cannot reach it",
+    );
+}

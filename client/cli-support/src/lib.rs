@@ -5,6 +5,7 @@ pub mod child;
 pub mod directory;
 #[cfg(feature = "cli")]
 pub mod json;
+pub mod machine;
 #[cfg(feature = "cli")]
 pub mod manual;
 pub mod ports;

@@ -3,8 +3,10 @@
 use super::{Host, Inventory, ansible, args, import};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Arg, ArgMatches, Command, value_parser};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use violet_cli_support::machine::{is_elsewhere, is_loopback};
 use violet_cli_support::text;
 
 /// The size limit of a file to import.
@@ -156,6 +158,10 @@ fn check(inventory: &Inventory) -> Result<ExitCode> {
     for error in &wrong {
         eprintln!("{error:#}");
     }
+    let loopback = loopback_hosts(inventory);
+    for line in &loopback {
+        eprintln!("{line}");
+    }
     let sites: std::collections::BTreeSet<_> =
         inventory.hosts.iter().filter_map(|host| host.site.as_ref()).collect();
     println!(
@@ -163,9 +169,29 @@ fn check(inventory: &Inventory) -> Result<ExitCode> {
         inventory.path.display(),
         inventory.hosts.len(),
         sites.len(),
-        wrong.len()
+        wrong.len() + loopback.len()
     );
-    Ok(ExitCode::from(u8::from(!wrong.is_empty())))
+    Ok(ExitCode::from(u8::from(!(wrong.is_empty() && loopback.is_empty()))))
+}
+
+/// One line per host whose node would have a loopback address, although another host is not this machine.
+fn loopback_hosts(inventory: &Inventory) -> Vec<String> {
+    let nodes: Vec<_> = inventory.hosts.iter().filter_map(|host| Some((host, host.node().ok()?))).collect();
+    let Some((other, _)) = nodes.iter().find(|(_, address)| is_elsewhere(*address)) else {
+        return Vec::new();
+    };
+    let line = |(host, address): &(&Host, SocketAddr)| {
+        let cause = match host.node_address.is_none() && host.host.parse::<IpAddr>().is_err() {
+            true => format!(": '{}' resolves to it, usually because of a line in /etc/hosts", host.host),
+            false => String::new(),
+        };
+        format!(
+            "host {}: {address} is loopback, so host {} on another machine cannot reach it{cause}; give the host a \
+             node_address that the others reach",
+            host.name, other.name
+        )
+    };
+    nodes.iter().filter(|(_, address)| is_loopback(*address)).map(line).collect()
 }
 
 fn table(inventory: &Inventory) -> String {
@@ -221,5 +247,17 @@ mod tests {
         let (_, text) = EXAMPLE.split_once("\n\n").unwrap();
         let inventory = super::super::read::parse(Path::new("i.toml"), text).unwrap();
         assert_eq!(inventory.hosts[0].site.as_deref(), Some("frankfurt"));
+    }
+
+    #[test]
+    fn a_loopback_host_fails_the_check_only_beside_another_machine() {
+        let check = |other: &str| {
+            let text = format!("[[host]]\nname='a'\nhost='localhost'\n[[host]]\nname='b'\nhost='{other}'");
+            let inventory = super::super::read::parse(Path::new("i.toml"), &text).unwrap();
+            (check(&inventory).unwrap(), loopback_hosts(&inventory).concat())
+        };
+        assert_eq!(check("127.0.0.2"), (ExitCode::SUCCESS, String::new()));
+        let (status, text) = check("203.0.113.2");
+        assert!(status == ExitCode::FAILURE && text.contains("'localhost' resolves to it"), "{text}");
     }
 }

@@ -120,18 +120,18 @@ impl IdNegotiation {
     ) -> Result<Self, Refusal> {
         let address = config.address();
         let (state, log_id) = stored.unwrap_or_else(|| (PersistedState::default(), boot.seed));
-        let has_state = state != PersistedState::default();
+        let has_data = state.has_data();
         let identity = identity_of(config, &state, log_id);
         let given = config.node_id.get().map(|name| (name, MemberId::named(name)));
         let (id, origin) = match given {
             Some((_, id)) if id == MemberId::PROGRAM || replicas_in(&[id]).is_some() => {
                 return Err(Refusal::Reserved(id));
             }
-            Some((name, id)) if has_state && id != state.id() && !identity.is_split_off => {
+            Some((name, id)) if has_data && id != state.id() && !identity.is_split_off => {
                 return Err(Refusal::OtherMember { stored: state.id(), given: name.to_owned() });
             }
             Some((_, id)) => (id, Origin::Setting),
-            None if has_state => (state.id(), Origin::Directory),
+            None if has_data => (state.id(), Origin::Directory),
             None => (MemberId::of(address), Origin::Address(0)),
         };
         let recalled = if identity.is_split_off { Vec::new() } else { state.members() };
@@ -333,6 +333,6 @@ fn identity_of(config: &Config, state: &PersistedState, log_id: u64) -> Identity
             IdMode::InUse
         },
         separate_cluster: name.to_owned(),
-        is_split_off: name != remembered && *state != PersistedState::default(),
+        is_split_off: name != remembered && state.has_data(),
     }
 }

@@ -85,6 +85,7 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
     let mode = IdMode::Available;
     for (holder, expected) in [(None, None), (Some(former.address), Some(former.id))] {
         let (boot, mut state, mut sends) = (boot(vec![seed]), PersistedState::default(), Vec::new());
+        state.me = former.id;
         state.identity = Some(StoredIdentity {
             name: former,
             directory: 1,

@@ -6,11 +6,10 @@
 use super::controller::Command;
 use crate::config::Config;
 use crate::node::{Admission, Node};
-use crate::startup;
+use crate::startup::{self, Listed};
 use crate::time::{Duration, Instant};
 use mio::Waker;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 /// The interval between lookups starts here when a member goes missing, and grows by half up to the maximum.
@@ -33,11 +32,18 @@ pub(crate) fn start(
         let look = move || {
             // The first lookup is at once: the list was resolved before the log was replayed.
             let (mut are_all_known, mut interval) = (false, Duration::ZERO);
+            let mut has_warned = false;
             while is_running.recv_timeout(interval) == Err(flume::RecvTimeoutError::Timeout) {
-                let Some(addresses) = look(&config, &node, &mut are_all_known) else {
+                let Some(listed) = look(&config, &node, &mut are_all_known) else {
                     interval = INTERVAL_MIN;
                     continue;
                 };
+                // A name that did not resolve at the start has escaped the check there.
+                if let Some(why) = listed.unreachable.filter(|_| !has_warned) {
+                    has_warned = true;
+                    crate::warn(&why.to_string());
+                }
+                let addresses = listed.members.into_iter().map(|(address, _)| address).collect();
                 interval = (interval * 3 / 2).clamp(INTERVAL_MIN, INTERVAL_MAX);
                 if commands.send(Command::Seeds { addresses, is_complete: are_all_known }).is_ok() {
                     // A failed wake-up only delays it until the controller's sleep is over.
@@ -50,8 +56,8 @@ pub(crate) fn start(
     Ok(running)
 }
 
-/// The listed addresses, if the node has not joined, is alone or misses a member, or a name has failed.
-fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<Vec<SocketAddr>> {
+/// The seed list, if the node has not joined, is alone or misses a member, or a name has failed.
+fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<Listed> {
     // The node may end while names are looked up, so it is not held for that long.
     let are_all_there = node.upgrade().map(|node| {
         let view = node.view();
@@ -69,7 +75,7 @@ fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<
     // A list that cannot be read now may be in the middle of a change.
     let listed = startup::members(config).ok();
     *are_all_known = listed.as_ref().is_some_and(|listed| listed.unknown.is_empty());
-    Some(listed.into_iter().flat_map(|listed| listed.members).map(|(address, _)| address).collect())
+    Some(listed.unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -89,7 +95,7 @@ mod tests {
             std::fs::write(&list, text).expect("a file");
             let node = &world.hosts[0].process.as_ref().expect("it runs").node;
             let found = look(&config, &Arc::downgrade(node), &mut are_all_known);
-            (found.map(|addresses| addresses.len()), are_all_known)
+            (found.map(|listed| listed.members.len()), are_all_known)
         };
         let plan =
             || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };

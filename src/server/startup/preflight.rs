@@ -31,11 +31,11 @@ pub fn check(config: &Config, boot: &Boot) -> Result<(), StartError> {
         .as_deref()
         .and_then(|path| data::unlocked_files(path).or_else(|_| data::unlocked_damaged_files(path)).ok());
     let stored = files.as_mut().and_then(|files| PersistedState::peek(files).ok().flatten());
-    let has_state = stored.as_ref().is_some_and(|(state, _)| *state != PersistedState::default());
+    let has_data = stored.as_ref().is_some_and(|(state, _)| state.has_data());
     let negotiation = IdNegotiation::new(config, boot, stored, boot.now)?;
     let Some(path) = &config.data else { return Ok(()) };
     if is_running {
-        files.filter(|_| has_state).map_or(Ok(()), |mut files| check_mode(config, path, &mut files))?;
+        files.filter(|_| has_data).map_or(Ok(()), |mut files| check_mode(config, path, &mut files))?;
         warn(&format!("data: a running process has {}, so the log was not replayed", path.display()));
         return Ok(());
     }

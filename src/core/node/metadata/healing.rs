@@ -33,7 +33,7 @@ impl Metadata {
         // The entry of a wipeout may be lost, but every later batch has its time.
         held.iter().for_each(|partition| self.replica.forget_until(*partition, wiped_at));
         // Even a log that has lost everything is not a new one.
-        persisted.until = persisted.until.max(Instant::from_nanos(1));
+        (persisted.has_records, persisted.until) = (true, persisted.until.max(Instant::from_nanos(1)));
         let complete = std::mem::take(&mut persisted.extension.get_or_insert_default().complete);
         let partitions = if complete.is_empty() {
             (0..count).collect()

@@ -11,7 +11,7 @@ use super::{Metadata, ReceivedLayouts, is_back};
 use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
 use crate::ids::MemberId;
-use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry};
+use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry, read_newest_entry};
 use crate::peer::greeting::IdMode;
 use crate::peer::notice::FlushSchedule;
 use crate::peer::{MemberLists, PartitionSet, RECEIPTS_SINCE};
@@ -34,6 +34,9 @@ pub(crate) const FORMER_MEMBERS_SINCE: u8 = 10;
 pub struct PersistedState {
     /// The latest time in the log when this process started.
     pub until: Instant,
+    /// Whether the log has held records. It is not stored, and [`Self::peek`] looks for them only if nothing else decides
+    /// [`Self::has_data`].
+    pub(in crate::node) has_records: bool,
     /// The cluster's ID.
     pub cluster: u64,
     /// The ID under which the layouts list this node's data.
@@ -107,16 +110,31 @@ impl PersistedState {
     /// The log has damage that cannot be repaired.
     pub fn peek(slots: &mut dyn Slots) -> Result<Option<(Self, u64)>, Damage> {
         let mut state = Self::default();
-        let log_id = match read_cluster_entry(slots, &mut |entry| state.learn(entry)) {
+        let log_id = match state.learn_newest(slots) {
             Err(damage) if damage.is_repairable() => {
                 const NO_ID: u64 = 0;
                 let plan = RepairPlan::plan(slots, NO_ID)?;
-                read_cluster_entry(&mut plan.over(slots), &mut |entry| state.learn(entry))?
-                    .filter(|id| *id != NO_ID)
+                state.learn_newest(&mut plan.over(slots))?.filter(|id| *id != NO_ID)
             }
             read => read?,
         };
-        Ok(log_id.map(|log_id| (state, log_id)))
+        Ok(log_id.map(|log_id| (if state.has_data() { state } else { Self::default() }, log_id)))
+    }
+
+    fn learn_newest(&mut self, slots: &mut dyn Slots) -> Result<Option<u64>, Damage> {
+        let log_id = read_cluster_entry(slots, &mut |entry| self.learn(entry))?;
+        // A node that has never joined stores its identity beside its records. Up to 0.6.0, it also did so without any.
+        if self.identity.is_some() && !self.has_data() {
+            read_newest_entry(slots, is_about_a_key, &mut |entry| self.learn(entry))?;
+        }
+        Ok(log_id)
+    }
+
+    /// Whether the log has held records, or the state of a cluster that the node had joined. Otherwise the node is a new
+    /// one, however often it was started and stopped.
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.has_records || self.cluster != 0 || self.me != MemberId::default()
     }
 
     /// The member ID of the process that wrote it.
@@ -159,6 +177,7 @@ impl PersistedState {
                 .map(|pair| pair.map(u64::from_le_bytes));
             *self = Self {
                 until: self.until,
+                has_records: self.has_records,
                 cluster: name,
                 me: MemberId(me),
                 replaced,
@@ -180,6 +199,8 @@ impl PersistedState {
         } else if let Entry::Unreplicated { skipping, sole } = *entry {
             let [skipping, sole] = [skipping, sole].map(|[from, until]| Period { from, until });
             self.unreplicated = Some(Unreplicated { skipping, sole });
+        } else {
+            self.has_records |= is_about_a_key(entry);
         }
     }
 
@@ -226,6 +247,10 @@ impl PersistedState {
     pub(in crate::node) fn synced_until(&self) -> Option<Instant> {
         self.extension.as_ref()?.synced_until.map(Instant::from_nanos)
     }
+}
+
+fn is_about_a_key(entry: &Entry<'_>) -> bool {
+    matches!(entry, Entry::Record { .. } | Entry::Gone { .. })
 }
 
 impl Metadata {
