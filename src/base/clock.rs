@@ -39,6 +39,8 @@ pub struct HybridClock {
     upper_median: AtomicI64,
     /// Whether most members' clocks are known.
     is_median_known: AtomicBool,
+    /// The system clock minus the local clock, which does not follow its steps.
+    system_step: AtomicI64,
     offset_max: i64,
     /// Local times and the offset from then on, oldest first. A leaf lock.
     steps: Mutex<Vec<(Instant, i64)>>,
@@ -50,8 +52,10 @@ pub struct HybridClock {
 pub struct ClockHealth {
     /// This node's clock minus the median member clock.
     pub offset_ms: i64,
-    /// Whether `offset_ms` is within `max-clock-offset-ms`.
+    /// Whether `offset_ms` is within `max-clock-offset-ms`, and there is no `system_step_ms`.
     pub is_within_limit: bool,
+    /// How far the system clock was stepped since the process started, if that exceeds `max-clock-offset-ms`.
+    pub system_step_ms: Option<i64>,
     /// Cluster time minus the median member clock.
     pub cluster_ahead_ms: i64,
 }
@@ -196,13 +200,21 @@ impl HybridClock {
         (self.offset_max < from_median.saturating_abs()).then_some(from_median / 1_000_000)
     }
 
+    /// Records what the system clock showed at the local time `now`. The next process would start from that.
+    pub fn note_system_time(&self, system: Instant, now: Instant) {
+        self.system_step.store(offset_of(system, now), Ordering::Relaxed);
+    }
+
     /// How this node's clock compares with the others.
     #[must_use]
     pub fn health(&self) -> ClockHealth {
         let median_ms = self.median.load(Ordering::Relaxed) / 1_000_000;
+        let step = self.system_step.load(Ordering::Relaxed);
+        let system_step_ms = (self.offset_max < step.saturating_abs()).then_some(step / 1_000_000);
         ClockHealth {
             offset_ms: -median_ms,
-            is_within_limit: self.excess_ms(0).is_none(),
+            is_within_limit: self.excess_ms(0).is_none() && system_step_ms.is_none(),
+            system_step_ms,
             cluster_ahead_ms: self.offset.load(Ordering::Relaxed) / 1_000_000 - median_ms,
         }
     }
@@ -287,5 +299,16 @@ mod tests {
         assert!((0..=last).all(|step| clock.time_at(local(step)) <= cluster(step)));
         assert_eq!(clock.time_at(local(last - 1)), cluster(last - 1));
         assert_eq!(clock.steps.lock().len(), STEPS_MAX);
+    }
+
+    #[test]
+    fn a_step_of_the_system_clock_is_reported_beyond_the_limit_and_until_it_is_undone() {
+        let clock = clock();
+        for (seconds, reported) in [(30, None), (31, Some(31_000)), (-3_600, Some(-3_600_000)), (0, None)] {
+            clock.note_system_time(shifted(NOW, seconds * SECOND), NOW);
+            let health = clock.health();
+            assert_eq!((health.system_step_ms, health.is_within_limit), (reported, reported.is_none()));
+            assert_eq!(clock.latest(NOW), NOW);
+        }
     }
 }

@@ -54,6 +54,8 @@ struct Report {
     retained_members: Option<u64>,
     clock_offset_ms: Option<i64>,
     clock_within_limit: Option<bool>,
+    /// A step of its system clock that exceeds the limit.
+    clock_step_ms: Option<i64>,
     strict: Option<Strict>,
     impairment: Option<Impairment>,
     shedding: Option<shedding::Shedding>,
@@ -303,6 +305,7 @@ impl Report {
             retained_members: stats["retained_members"].as_u64(),
             clock_offset_ms: clock["offset_ms"].as_i64(),
             clock_within_limit: clock["within_limit"].as_bool(),
+            clock_step_ms: clock["system_step_ms"].as_i64(),
             strict: Strict::parse(stats),
             impairment: Impairment::parse(&stats["impairment"]),
         }

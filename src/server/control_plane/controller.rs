@@ -17,6 +17,7 @@ use crate::net::batch::Batch;
 use crate::net::transport::Receiver;
 use crate::node::Node;
 use crate::outbox::Datagram;
+use crate::system::clock::wall_nanos;
 use crate::time::{Duration, Instant};
 use mio::{Events, Poll, Token};
 use std::io;
@@ -32,6 +33,8 @@ const BATCHES_A_ROUND_MAX: usize = 512;
 pub(crate) const BATCH_SLOTS: usize = 4;
 /// Shortest time between two ticks, so that a deadline that stays due cannot turn into a busy loop.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// Two readings of the clocks that are further apart say nothing about their offset.
+const CLOCKS_READ_WITHIN: Duration = Duration::from_millis(100);
 /// The token of the gossip socket.
 const GOSSIP: Token = Token(0);
 /// The token of the waker.
@@ -208,6 +211,14 @@ impl Controller {
         }
     }
 
+    /// Tells the node what the system clock shows, unless this thread was paused between the readings.
+    fn compare_clocks(&self, now: Instant) {
+        let system = Instant::from_nanos(wall_nanos());
+        if self.runner.clock.now().since(now) < CLOCKS_READ_WITHIN {
+            self.node.clock().note_system_time(system, now);
+        }
+    }
+
     fn tick(&mut self) {
         let now = self.runner.clock.now();
         if self.tick_moment() <= now {
@@ -216,6 +227,7 @@ impl Controller {
                 let is_drained = self.control.is_leave_final() && connections.poll_drain();
                 self.control.hold_leave(!is_drained);
             }
+            self.compare_clocks(now);
             self.control.tick(now, &mut self.runner.outbox);
             self.copy_pool.tick(now);
             self.slow_start.tick(now, &self.node);

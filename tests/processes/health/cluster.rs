@@ -27,6 +27,7 @@ impl Cluster {
         let sources = [
             ("gated_fsync", include_str!("../reports/gated_fsync.c")),
             ("blocked_tcp", include_str!("blocked_tcp.c")),
+            ("stepped_clock", include_str!("stepped_clock.c")),
         ];
         let shims = sources
             .map(|(name, source)| held_back::build(directory.path(), name, source).expect("cc exists"));

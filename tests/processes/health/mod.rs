@@ -69,6 +69,19 @@ fn blocked_tcp_is_named_before_any_transfer_needs_it() {
 }
 
 #[test]
+fn a_step_of_the_system_clock_is_named_until_it_is_undone() {
+    let mut cluster = Cluster::new(1, "");
+    cluster.nodes[0] = Some(Process::spawn(cluster.command(0).env("CLOCK_STEPPED", cluster.file("step"))));
+    cluster.await_healthy();
+    cluster.set_fault("step", true);
+    cluster.await_problem("clock-offset", "system clock stepped by +3", "shifts all TTLs");
+    cluster.await_admin(0, "/stats", "the system clock was stepped by +3600 s");
+    cluster.await_admin(0, "/metrics", "\nviolet_clock_within_limit 0\n");
+    cluster.set_fault("step", false);
+    cluster.await_healthy();
+}
+
+#[test]
 fn a_replacement_that_cannot_refill_leaves_partitions_under_replicated_and_tells_systemd() {
     let mut cluster = Cluster::healthy(3, "");
     fill_until(&cluster, || 1_000.0 < cluster.total("violet_keys"));

@@ -195,7 +195,8 @@ impl Health {
     fn data_faults(&self) -> [Rule; 4] {
         let skewed = self.affected(|report| {
             let offset = report.clock_offset_ms.map(|offset| format!(" ({offset:+} ms)"));
-            (!report.clock_within_limit?).then(|| offset.unwrap_or_default())
+            let step = report.clock_step_ms.map(|step| format!(" (system clock stepped by {step:+} ms)"));
+            (!report.clock_within_limit?).then(|| step.or(offset).unwrap_or_default())
         });
         [
             (
@@ -220,7 +221,8 @@ impl Health {
                 "clock-offset",
                 "clock offset over the limit",
                 skewed,
-                "Correct the system time, and restart the node.",
+                "Correct the system time, and restart the node. If most nodes' clocks were stepped, restarting them \
+                 shifts all TTLs by the step; setting the clock before the start prevents that.",
             ),
         ]
     }
