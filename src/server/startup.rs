@@ -123,7 +123,7 @@ pub struct Listed {
 pub struct Unused {
     /// See [`Listed::unknown`].
     pub unknown: Vec<ServersError>,
-    /// See [`Listed::skipped`].
+    /// Warnings about loopback addresses; see [`Listed::skipped`].
     pub skipped: Vec<String>,
 }
 
@@ -137,8 +137,9 @@ pub fn boot(config: &Config, credentials: &Credentials, now: Instant) -> Result<
     let cluster_config = cluster_config(config, credentials)?;
     let [client_keys, read_only_keys] =
         [Role::Client, Role::ReadOnly].map(|role| credentials.secrets.keys(role));
-    let Listed { members: list, mut unknown, skipped, unreachable } = members(config)?;
+    let Listed { members: list, mut unknown, mut skipped, unreachable } = members(config)?;
     unreachable.map_or(Ok(()), Err)?;
+    skipped.extend(loopback::check_listen_address(config.listen, config.address()));
     let members: Vec<SocketAddr> = list.iter().map(|(address, _)| *address).collect();
     let sites = list.into_iter().filter(|(_, site)| !site.is_none()).collect();
     check_port(config, &members)?;
@@ -216,7 +217,7 @@ fn log_bytes(config: &Config) -> usize {
 #[must_use]
 pub fn unlisted(config: &Config, members: &[SocketAddr]) -> Option<String> {
     let own = config.address();
-    let list = config.servers.as_ref().filter(|_| !members.contains(&own))?;
+    let list = config.servers.as_ref().filter(|_| !members.is_empty() && !members.contains(&own))?;
     let (count, plural) = (members.len(), if members.len() == 1 { "" } else { "s" });
     Some(format!("{own} is not in {}; it joins the {count} member{plural} listed there", list.display()))
 }

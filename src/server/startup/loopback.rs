@@ -11,8 +11,8 @@ use violet_client::servers::{Found, Server};
 /// A node that a seed on another machine cannot reach.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this node's address {own} is loopback, so the seed {seed} on another machine cannot reach it: {cause}; set listen, \
-     or advertise if you use it, to an address that the other machines reach"
+    "this node's address {own} is loopback, so the seed {seed} on another machine cannot reach it: {cause}; set listen \
+     (in place of --index), and advertise if you use it, to an address that the other machines reach"
 )]
 pub struct Unreachable {
     own: SocketAddr,
@@ -28,6 +28,16 @@ pub(super) fn check_own_address(own: SocketAddr, servers: &[Server]) -> Option<U
         None => "it is the default, was set, or is what /etc/hosts gives for the host's name".to_owned(),
     };
     Some(Unreachable { own, seed: seed.name.clone(), cause })
+}
+
+/// A warning if a node advertises a real address but listens on loopback. Only a local proxy makes that work.
+pub(super) fn check_listen_address(listen: SocketAddr, own: SocketAddr) -> Option<String> {
+    (is_loopback(listen) && !is_loopback(own)).then(|| {
+        format!(
+            "this node advertises {own}, but listens on the loopback address {listen}, which other machines cannot \
+             reach; unless a proxy forwards to it, set listen (in place of --index) to a real address"
+        )
+    })
 }
 
 /// Removes the loopback seeds of a node with a real address, if the list names another machine. Returns a warning for each.
@@ -99,6 +109,13 @@ mod tests {
         assert!(check("127.0.0.1:4410", &list).unwrap().contains("the seed n2:4410"));
         assert_eq!(check("203.0.113.1:4410", &list), None);
         assert_eq!(check("127.0.1.1:4410", &[list[0], ("", "127.0.0.9:1"), ("", "0.0.0.0:2")]), None);
+    }
+
+    #[test]
+    fn advertising_a_real_address_does_not_hide_a_loopback_socket() {
+        let [loopback, real] = ["127.0.1.1:4410", "203.0.113.1:4410"].map(|it| it.parse().unwrap());
+        assert!(check_listen_address(loopback, real).unwrap().contains("127.0.1.1:4410"));
+        assert_eq!(check_listen_address(loopback, loopback).or(check_listen_address(real, real)), None);
     }
 
     #[test]

@@ -295,7 +295,7 @@ impl Health {
                 "server-silent",
                 "listed servers that are no members and do not answer",
                 self.outsiders(false),
-                "Start them, or remove them from the server list.",
+                "Start them, or remove them from the server list. If a name resolves to loopback here, correct /etc/hosts.",
             ),
             (
                 "not-ready",
