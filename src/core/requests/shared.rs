@@ -78,8 +78,8 @@ pub struct RequestContext {
     pub(super) states: Arc<ReplicaStates>,
     pub(crate) rules: Rules,
     pub(super) clients: Clients,
-    /// The queueing delay of ordinary clients' datagrams and of flooding clients', which have separate buffers.
-    pub(crate) client_queues: [QueueDelay; 2],
+    /// The queueing delay of clients' datagrams, except those of throttled flooders.
+    pub(crate) client_queue: QueueDelay,
     /// The queueing delay of members' frames, which belong to admitted work and are never shed.
     pub(crate) peer_queue: QueueDelay,
     pub(crate) access: Access,
@@ -127,7 +127,7 @@ impl RequestContext {
             rules: parts.rules,
             access: parts.access,
             clients: Clients::new(parts.seed),
-            client_queues: Default::default(),
+            client_queue: QueueDelay::default(),
             peer_queue: QueueDelay::default(),
             pending_floors: Default::default(),
             founding: Founding::default(),

@@ -113,12 +113,12 @@ impl<P: DataPlane> Worker<P> {
         for _ in 0..2 {
             if clients.is_empty() {
                 let lane = ingress.next_clients();
-                ingress.receive(lane, clients, runner, plane);
+                ingress.receive(lane, clients, (&runner.clock, &runner.outbox), plane);
             }
         }
         let (until, mut batches) = (runner.clock.now(), u64::from(!clients.is_empty()));
         while ingress.is_ready(Intended::Peers) {
-            let newest = ingress.receive(Intended::Peers, peers, runner, plane);
+            let newest = ingress.receive(Intended::Peers, peers, (&runner.clock, &runner.outbox), plane);
             if !peers.is_empty() {
                 batches += 1;
                 runner.run_batch(plane, peers, Bundling::Bursts);

@@ -8,6 +8,7 @@ use crate::outbox::Datagram;
 use crate::requests::access::Trust;
 use crate::requests::op::Op;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
+use crate::requests::shared::queue_delay::FLOODERS_AGE_MAX;
 use violet_client::wire::batch::{pieces, request_pieces};
 use violet_client::wire::cluster::ClusterTag;
 use violet_client::wire::encryption::EncryptedRequest;
@@ -89,8 +90,12 @@ impl Requests {
             ReplyMode::Auto => shared.clients.needs_proxy(turn.now, datagram.from),
         };
         let route = ReplyRoute { to, asked: datagram.to, front_end: None, needs_proxy, fast_path: 0 };
-        let queue = &shared.client_queues[usize::from(turn.outbox.serves_flooders())];
-        let is_overdue = queue.is_overdue(turn.now, datagram.received_at);
+        let queue = &shared.client_queue;
+        let is_overdue = match turn.outbox.serves_flooders() {
+            // It may have aged in the job channel.
+            true => FLOODERS_AGE_MAX < turn.now.since(datagram.received_at),
+            false => queue.is_overdue(turn.now, datagram.received_at),
+        };
         match &decode(turn.view, datagram.bytes, shared.settings.accept, route) {
             Decoded::Op(op) if is_overdue && queue.take_reply() => self.refuse_overdue(turn, op),
             // Commands such as STATS are needed most in an overload.

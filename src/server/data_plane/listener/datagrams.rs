@@ -67,7 +67,7 @@ impl<P: DataPlane> Listener<P> {
     }
 
     fn receive(&mut self, lane: Intended) -> Instant {
-        self.ingress.receive(lane, &mut self.batch, &self.runner, &*self.plane)
+        self.ingress.receive(lane, &mut self.batch, (&self.runner.clock, &self.runner.outbox), &*self.plane)
     }
 
     /// Runs, queues or sheds the whole batch. A batch of large datagrams becomes several jobs.

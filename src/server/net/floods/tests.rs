@@ -126,3 +126,28 @@ fn a_quiet_client_is_remembered_for_one_more_lease() {
     traffic.run(10_000, true, &[v4(1, 1, 1)], &[]);
     assert_eq!(traffic.changes, [0, 2, 2, 6]);
 }
+
+#[test]
+fn a_small_sample_suffices_only_if_one_socket_is_clearly_heavy() {
+    for (sockets, is_isolated) in [(8, true), (16, false)] {
+        let mut floods = Floods::default();
+        floods.on_overflow(Instant::ZERO);
+        let senders = (0..COUNTED_MIN as u16).map(|number| v4(1, 1, number % sockets));
+        assert_eq!(floods.count(Instant::ZERO + DECIDE_EVERY, senders), is_isolated, "{sockets}");
+    }
+}
+
+#[test]
+fn the_buffer_stays_short_and_the_lease_grows_only_while_a_lone_flood_keeps_returning() {
+    let (mut traffic, busy) = (Traffic::default(), [v4(1, 1, 1)]);
+    let flood = |traffic: &mut Traffic, millis| {
+        traffic.floods.on_overflow(Instant::from_nanos(traffic.millis * 1_000_000));
+        traffic.run(millis, false, &busy, &[]);
+    };
+    flood(&mut traffic, 2_100);
+    assert!(traffic.floods.shorten_buffer() && !traffic.floods.shorten_buffer());
+    flood(&mut traffic, 7_000);
+    assert!(traffic.floods.has_short_buffer());
+    flood(&mut traffic, 100);
+    assert_eq!((&traffic.changes[..], traffic.floods.has_short_buffer()), (&[0, 2, 2, 6, 9][..], false));
+}
