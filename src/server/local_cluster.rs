@@ -35,6 +35,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use violet_cli_support::aslr::SharedAddresses;
 use violet_client::members::key;
 use violet_client::{Client, Format};
 
@@ -80,6 +81,8 @@ pub struct Plan {
     pub settings: Vec<(String, String)>,
     /// The nodes keep their data for the next cluster in the same directory.
     pub keeps_data: bool,
+    /// The nodes keep ASLR even where they could share their addresses.
+    pub keeps_aslr: bool,
     /// What to run against the cluster; empty = wait until interrupted.
     pub command: Vec<String>,
 }
@@ -104,9 +107,15 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     // From here on, whatever happens, dropping the cluster stops what was started.
     let stop_time_max = if plan.keeps_data { DATA_STOP_TIME_MAX } else { STOP_TIME_MAX };
     let mut cluster = Cluster { nodes: Vec::with_capacity(plan.nodes), stop_time_max };
-    for (index, address) in addresses.iter().enumerate() {
-        cluster.nodes.push(files.start_node(plan, index, *address)?);
-    }
+    let is_without_aslr = {
+        // The guard ends here, so the user's command keeps ASLR.
+        let shared =
+            settings::may_share_addresses(plan, &config, host).then(SharedAddresses::begin).flatten();
+        for (index, address) in addresses.iter().enumerate() {
+            cluster.nodes.push(files.start_node(plan, index, *address)?);
+        }
+        shared.is_some()
+    };
     files.write_pids(&cluster)?;
     let mut client = Client::new(addresses.clone()).expect("a cluster has at least one node");
     // A node that cannot read its key reports that itself.
@@ -126,7 +135,8 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     };
     config.durability_warning().iter().for_each(|warning| notice!("violet: {warning}"));
     let servers = files.servers.display();
-    let (first, last, note) = (addresses[0], addresses[plan.nodes - 1], settings::note(&plan.settings));
+    let (first, last, note) =
+        (addresses[0], addresses[plan.nodes - 1], settings::note(&plan.settings, is_without_aslr));
     let mut lines = Vec::new();
     match killed {
         None => lines.push(format!("{} nodes are ready on {first} to {last}{note}", plan.nodes)),

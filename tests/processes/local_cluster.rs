@@ -347,3 +347,33 @@ fn a_strict_cluster_that_needs_recover_runs_its_command() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains("running"), "{output:?}");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_crowd_starts_without_aslr_unless_told_and_the_command_keeps_it() {
+    use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+    let own = std::fs::read_to_string("/proc/self/personality").expect("procfs");
+    let may_share = violet_cli_support::aslr::SharedAddresses::begin().is_some();
+    // On one core, three nodes are a crowd.
+    let mut core = CpuSet::new();
+    core.set(sched_getcpu());
+    sched_setaffinity(None, &core).expect("this thread runs there");
+    for (flags, is_shared) in [(&[][..], may_share), (&["--keep-aslr"], false)] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let script =
+            "for pid in self $(cat \"$0/pids.txt\"); do echo flags $(cat /proc/$pid/personality); done";
+        let output = violet(directory.path())
+            .args(flags)
+            .args(["--", "sh", "-c", script])
+            .arg(directory.path())
+            .output();
+        let text = String::from_utf8(output.expect("the binary runs").stdout).expect("text");
+        assert_eq!(text.contains("without ASLR"), is_shared, "{text}");
+        let flags: Vec<_> =
+            text.lines().filter_map(|line| line.strip_prefix("flags")).map(str::trim).collect();
+        assert_eq!(flags[0], own.trim());
+        // Yama may hide the flags of processes that are not the reader's descendants.
+        let expected = if is_shared { "00040000" } else { own.trim() };
+        assert!(flags.len() == 4 && flags[1..].iter().all(|it| it.is_empty() || *it == expected), "{text}");
+    }
+}

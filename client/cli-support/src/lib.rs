@@ -1,6 +1,7 @@
 //! Command-line support shared by Violet's programs: printing that survives write errors, signal
 //! dispositions, ephemeral port checks, text decoding and one-line usage errors.
 
+pub mod aslr;
 pub mod child;
 pub mod directory;
 #[cfg(feature = "cli")]

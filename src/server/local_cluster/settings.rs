@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// How long nodes with data wait for members of the previous run. All nodes start together, so a member that does not
 /// appear soon is not part of this run.
 const AWAIT_SECONDS: u64 = 5;
-/// With more nodes per core, yielding saves more wakeups than it costs.
+/// With more nodes per core, yielding saves more wakeups than it costs, and shared addresses pay.
 const UNCROWDED_NODES_PER_CORE_MAX: usize = 2;
 const YIELDING: &str = "yield-before-sleep";
 
@@ -24,13 +24,28 @@ pub(super) struct Host {
     pub(super) has_variable: fn(&str) -> bool,
 }
 
+impl Host {
+    fn is_crowded_by(self, plan: &Plan) -> bool {
+        UNCROWDED_NODES_PER_CORE_MAX * self.cores < plan.nodes
+    }
+}
+
+/// Whether the nodes start without ASLR. That needs a crowded host, and nodes that no other machine can reach.
+pub(super) fn may_share_addresses(plan: &Plan, config: &Config, host: Host) -> bool {
+    // `--admin-port` is on loopback, and overrides the variable.
+    let admin = config.admin.filter(|_| plan.admin_port.is_none());
+    let is_local =
+        plan.host.is_loopback() && admin.iter().chain(&config.memcached).all(|it| it.ip().is_loopback());
+    host.is_crowded_by(plan) && is_local && plan.public.is_none() && !plan.keeps_aslr
+}
+
 /// The last `--set` of a name wins, then its environment variable, then the cluster's default.
 pub(super) fn for_nodes(plan: &Plan, config: &Config, host: Host) -> Vec<(String, String)> {
     let mut settings = BTreeMap::new();
     if plan.keeps_data {
         settings.insert("await-members-s".to_owned(), AWAIT_SECONDS.to_string());
     }
-    if host.has_short_slices && UNCROWDED_NODES_PER_CORE_MAX * host.cores < plan.nodes {
+    if host.has_short_slices && host.is_crowded_by(plan) {
         settings.insert(YIELDING.to_owned(), "on".to_owned());
     }
     settings.retain(|name, _| !Setting::named(name).is_ok_and(|setting| (host.has_variable)(&setting.env())));
@@ -43,10 +58,11 @@ pub(super) fn for_nodes(plan: &Plan, config: &Config, host: Host) -> Vec<(String
     settings.into_iter().collect()
 }
 
-/// The end of the ready line. Yielding depends on the host and changes measurements, so the user must see it.
-pub(super) fn note(settings: &[(String, String)]) -> String {
+/// The end of the ready line. Yielding and ASLR depend on the host and change measurements, so the user must see them.
+pub(super) fn note(settings: &[(String, String)], is_without_aslr: bool) -> String {
     let yielding = settings.iter().find(|(name, _)| name == YIELDING);
     yielding.map_or(String::new(), |(name, value)| format!(", with {name}={value}"))
+        + if is_without_aslr { ", without ASLR (--keep-aslr keeps it)" } else { "" }
 }
 
 #[cfg(test)]
@@ -57,9 +73,9 @@ mod tests {
 
     const HOST: Host = Host { cores: 8, has_short_slices: true, has_variable: |_| false };
 
-    fn check(host: Host, nodes: usize, arguments: &str, expected: &str) -> String {
+    fn plan(nodes: usize, arguments: &str) -> Plan {
         let set = arguments.split(' ').filter_map(|it| it.split_once('='));
-        let plan = Plan {
+        Plan {
             program: PathBuf::new(),
             nodes,
             host: Ipv4Addr::LOCALHOST.into(),
@@ -69,12 +85,17 @@ mod tests {
             admin_port: None,
             settings: set.map(|(name, value)| (name.into(), value.into())).collect(),
             keeps_data: arguments.contains("--data"),
+            keeps_aslr: arguments.contains("--keep-aslr"),
             command: Vec::new(),
-        };
+        }
+    }
+
+    fn check(host: Host, nodes: usize, arguments: &str, expected: &str) -> String {
+        let plan = plan(nodes, arguments);
         let settings = for_nodes(&plan, &super::super::node_config(&plan).expect("valid"), host);
         let words: Vec<_> = settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(words.join(" "), expected);
-        note(&settings)
+        note(&settings, false)
     }
 
     #[test]
@@ -98,5 +119,29 @@ mod tests {
         check(HOST, 8, "--data await-members-s=9", "await-members-s=9 workers=1");
         check(HOST, 17, "yield-before-sleep=off", "workers=1 yield-before-sleep=off");
         check(Host { has_variable: |name| name == "VIOLET_YIELD_BEFORE_SLEEP", ..HOST }, 17, "", "workers=1");
+    }
+
+    #[test]
+    fn addresses_are_shared_only_by_a_crowd_that_no_other_machine_reaches() {
+        let shares = |plan: &Plan, admin: Option<&str>| {
+            let config = super::super::node_config(plan).expect("valid");
+            may_share_addresses(plan, &Config { admin: admin.map(|it| it.parse().unwrap()), ..config }, HOST)
+        };
+        let crowd = plan(17, "memcached=127.0.0.1:11211");
+        assert!(
+            shares(&crowd, None)
+                && shares(&crowd, Some("[::1]:9410"))
+                && !shares(&crowd, Some("0.0.0.0:9410"))
+        );
+        assert!(shares(&Plan { admin_port: Some(9410), ..crowd.clone() }, Some("0.0.0.0:9410")));
+        for plan in [
+            plan(16, ""),
+            plan(17, "--keep-aslr"),
+            plan(17, "memcached=0.0.0.0:11211"),
+            Plan { public: Some("example.org".into()), ..crowd.clone() },
+            Plan { host: [10, 0, 0, 1].into(), ..crowd },
+        ] {
+            assert!(!shares(&plan, None), "{plan:?}");
+        }
     }
 }
