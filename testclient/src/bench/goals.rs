@@ -8,6 +8,7 @@
 
 mod clients;
 mod course;
+mod flood;
 mod noise;
 mod outcome;
 mod report;

@@ -70,14 +70,22 @@ fn start(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Result<Ve
     let port = |index: u16| runner.arguments.port + index * PORTS;
     let mut sides = match baseline {
         _ if runner.arguments.no_baseline => Vec::new(),
-        Baseline::Redis if runner.peers.is_empty() => {
+        Baseline::Redis | Baseline::RedisMultiGet if runner.peers.is_empty() => {
             return Err(skip("neither redis nor valkey is installed"));
         }
-        Baseline::Redis => {
+        Baseline::Redis | Baseline::RedisMultiGet => {
+            let load = match baseline {
+                Baseline::RedisMultiGet => ClientLoad { interface: Interface::MultiGet, ..load },
+                _ => load,
+            };
             let sharding =
                 if load.interface == Interface::MultiGet { Sharding::Client } else { Sharding::Cluster };
             let mut peers: Vec<_> = runner.peers.iter().map(|&peer| (peer, sharding)).collect();
-            if wants_proxy(load) && runner.peers.contains(&Peer::Redis) && subjects::twemproxy().is_some() {
+            if matches!(baseline, Baseline::Redis)
+                && wants_proxy(load)
+                && runner.peers.contains(&Peer::Redis)
+                && subjects::twemproxy().is_some()
+            {
                 peers.push((Peer::Redis, Sharding::Proxy));
             }
             let start = |((peer, sharding), index)| Side::peer(runner, peer, sharding, load, port(index));

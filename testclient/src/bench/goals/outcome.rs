@@ -12,8 +12,8 @@ use violet_results::statistics::Estimate;
 
 use super::rows::{Comparison, Goal, Method, Row, Storage};
 use super::sample::{
-    BARE_IO, BEST_CASE, DEFAULT_MODE, DEFAULT_SETTINGS, ETCD, MEMCACHED, OTHER, PEAK, PROXIED, RESTARTED,
-    Sample, VIOLET, WITHOUT_IO, WRITE_CALLS,
+    BARE_IO, BEST_CASE, DEFAULT_MODE, DEFAULT_SETTINGS, ECHO, ETCD, MEMCACHED, OTHER, PEAK, PROXIED,
+    RESTARTED, Sample, VIOLET, WITHOUT_IO, WRITE_CALLS,
 };
 use crate::bench::noise::spread;
 use crate::servers::client_loads::ClientLoad;
@@ -180,6 +180,7 @@ pub fn series_names() -> impl Iterator<Item = &'static str> {
         DEFAULT_SETTINGS,
         BEST_CASE,
         PROXIED,
+        ECHO,
         ETCD,
         RELEASE,
         OTHER,
@@ -211,9 +212,9 @@ fn ratios(samples: &[Sample]) -> BTreeMap<&'static str, Summary> {
     series_names().filter(|&name| name != VIOLET).filter_map(ratio).collect()
 }
 
-/// The least favourable comparison, except that the 15-node goals on plain loopback are set against Valkey.
+/// The least favourable comparison with a store, except that the 15-node goals on plain loopback are set against Valkey.
 fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<&'static str> {
-    let mut names: Vec<_> = ratios.keys().copied().collect();
+    let mut names: Vec<_> = ratios.keys().copied().filter(|name| *name != ECHO).collect();
     names.sort_by(|a, b| ratios[a].median.total_cmp(&ratios[b].median));
     match method {
         Method::Compare(Comparison { nodes: 15, mtu: None, .. }) => {
@@ -232,7 +233,9 @@ fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
         let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
         let (wrong, fragments) = (total(|sample| sample.wrong), total(|sample| sample.fragments));
         if 0 < wrong {
-            faults.push(format!("{name}: {wrong} wrong replies"));
+            let statuses = series(samples, name).flat_map(|sample| &sample.wrong_statuses);
+            let statuses: String = statuses.map(|(status, count)| format!(", {count} x {status}")).collect();
+            faults.push(format!("{name}: {wrong} wrong replies{statuses}"));
         }
         // Outside a private namespace, the counter includes other programs.
         if 0 < fragments
@@ -252,14 +255,30 @@ fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
     faults
 }
 
+/// The goodput of the floods without and with a light client, and that client's replies.
+fn light_client(samples: &[Sample]) -> Option<String> {
+    let replies = Summary::of(samples.iter().filter_map(|sample| sample.light_client_share))?;
+    let [alone, beside] = [false, true].map(|has_light_client| {
+        let floods = series(samples, VIOLET).zip(series(samples, PEAK));
+        let floods = floods.filter(|(flood, _)| flood.light_client_share.is_some() == has_light_client);
+        Summary::of(floods.map(|(flood, peak)| compared(flood) / compared(peak))).map_or(0.0, |it| it.median)
+    });
+    Some(format!(
+        "{alone:.2} alone, {beside:.2} beside a light client, which got {:.1}% of its replies",
+        100.0 * replies.median
+    ))
+}
+
 /// Notes that qualify a row's figure, such as refused requests or a missing peer.
 fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
     let mut notes = Vec::new();
     let rounds = series(samples, VIOLET).zip(series(samples, PEAK));
     let offered = Summary::of(rounds.map(|(open, peak)| open.sent_per_second / peak.answered_per_second));
     notes.extend(offered.map(|offered| format!("sent {:.1} x peak", offered.median)));
+    notes.extend(light_client(samples));
     // An overloaded node is expected to shed load.
-    let own = if matches!(method, Method::Overload(_)) { PEAK } else { VIOLET };
+    let own =
+        if matches!(method, Method::Overload(_) | Method::Scale(_, Scale::Goodput)) { PEAK } else { VIOLET };
     for name in [own, MEMCACHED, DEFAULT_MODE, DEFAULT_SETTINGS, BEST_CASE, ETCD, OTHER] {
         let total = |count: fn(&Sample) -> u64| series(samples, name).map(count).sum::<u64>();
         let (refused, lost) = (total(|sample| sample.refused), total(|sample| sample.lost));
@@ -334,7 +353,7 @@ mod tests {
     #[test]
     fn client_rows_have_goals_and_use_the_faster_baseline() {
         let rows = select(&["clients".to_owned()]).unwrap();
-        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (19, 18));
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (21, 18));
         let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
         check("n15-d64-mtu", &samples, Some(1.0), Verdict::Reached);
         samples[0].fragments = 1;
@@ -378,5 +397,28 @@ mod tests {
         samples[1].refused = 1;
         check("sustained-session", &samples, Some(0.95), Verdict::Missed);
         check("load", &samples, Some(0.05), Verdict::Missed);
+    }
+
+    #[test]
+    fn a_flood_reports_its_multiple_its_light_client_and_the_status_of_wrong_replies() {
+        let row = super::super::rows::select(&["goodput-n15".to_owned()]).unwrap()[0];
+        let peak = Sample { answered_per_second: 90.0, ..Sample::of_quantity(PEAK, 100.0) };
+        let flood = |goodput, light_client_share| Sample {
+            sent_per_second: 315.0,
+            light_client_share,
+            ..Sample::of_quantity(VIOLET, goodput)
+        };
+        let mut samples = vec![peak.clone(), flood(80.0, None), peak, flood(90.0, Some(0.995))];
+        let notes = Outcome::of(row, samples.clone()).notes;
+        assert_eq!(
+            notes,
+            ["sent 3.5 x peak", "0.80 alone, 0.90 beside a light client, which got 99.5% of its replies"]
+        );
+        (samples[1].wrong, samples[1].wrong_statuses) = (2, [("Get: NoSuchKey".to_owned(), 2)].into());
+        let outcome = Outcome::of(row, samples);
+        assert_eq!(
+            (outcome.verdict, &*outcome.notes[0]),
+            (Verdict::Failed, "violet: 2 wrong replies, 2 x Get: NoSuchKey")
+        );
     }
 }

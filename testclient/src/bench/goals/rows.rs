@@ -43,6 +43,8 @@ pub struct Comparison {
     pub mtu: Option<u16>,
     /// Only writes, which every server fsyncs before it replies.
     pub is_sync: bool,
+    /// The bare UDP echo takes turns too. It needs one node and depth 1.
+    pub has_echo: bool,
 }
 
 /// How a row is measured.
@@ -97,6 +99,8 @@ pub enum Scale {
     Start,
     Rate,
     Redis(Scheduling),
+    /// As many Redis servers behind twemproxy, whose clients do not route either.
+    ProxiedRedis,
     Design2015,
     Datagrams,
     IdleCpu,
@@ -112,6 +116,7 @@ impl Scale {
             | Self::Goodput
             | Self::Rate
             | Self::Redis(_)
+            | Self::ProxiedRedis
             | Self::Design2015
             | Self::Steadiness => None,
             Self::Crash(_) | Self::Pause | Self::Start => Some("seconds"),
@@ -126,7 +131,7 @@ impl Scale {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheduling {
     Default,
-    /// Each at its best: Violet yields before it sleeps, and Redis runs under `SCHED_BATCH`.
+    /// Each at its best: both share their addresses, Violet yields before it sleeps, and Redis runs under `SCHED_BATCH`.
     Tuned,
 }
 
@@ -135,6 +140,8 @@ pub enum Scheduling {
 pub enum Baseline {
     /// The faster of Redis and Valkey, with routed clients.
     Redis,
+    /// The same, but with `MGET` also against native batches.
+    RedisMultiGet,
     Memcached,
     /// Another cluster under this load.
     Violet(&'static ClientLoad),
@@ -207,6 +214,7 @@ impl Row {
 
 const ONE_NODE_GETS: ClientLoad =
     ClientLoad { nodes: 1, interface: Interface::Memcached, ..ClientLoad::GETS };
+const MULTI_GETS: ClientLoad = ClientLoad { interface: Interface::MultiGet, depth: 100, ..ClientLoad::GETS };
 const UNENCRYPTED: ClientLoad = ClientLoad { encrypted: Encrypted::Nothing, ..ClientLoad::PLAIN };
 const UNENCRYPTED_LARGE_SETS: ClientLoad = ClientLoad {
     encrypted: Encrypted::Nothing,
@@ -215,7 +223,8 @@ const UNENCRYPTED_LARGE_SETS: ClientLoad = ClientLoad {
     depth: 1,
     ..ClientLoad::MEMCACHED_SETS
 };
-const BATCHED: Comparison = Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None, is_sync: false };
+const BATCHED: Comparison =
+    Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None, is_sync: false, has_echo: false };
 const UNBATCHED: Comparison = Comparison { nodes: 15, depth: 1, ..BATCHED };
 const ETHERNET: Comparison = Comparison { mtu: Some(1_500), ..BATCHED };
 
@@ -256,6 +265,12 @@ pub const ROWS: &[Row] = &[
         what: "one node, depth 64",
         method: Method::Compare(BATCHED),
         goal: Some(Goal::AtLeast(2.5)),
+    },
+    Row {
+        name: "n1-d1-c256",
+        what: "one node, single requests from 256 sockets, without GSO bursts",
+        method: Method::Compare(Comparison { clients: 256, depth: 1, has_echo: true, ..BATCHED }),
+        goal: None,
     },
     Row {
         name: "n3-d64",
@@ -372,13 +387,22 @@ pub const ROWS: &[Row] = &[
         goal: Some(Goal::AtLeast(0.8)),
     },
     Row {
+        name: "multi-get-n3",
+        what: "3 nodes, memcached gets of 100 keys",
+        method: Method::Clients(MULTI_GETS, Baseline::Redis),
+        goal: None,
+    },
+    Row {
         name: "multi-get-n6",
         what: "6 nodes, memcached gets of 100 keys",
-        method: Method::Clients(
-            ClientLoad { nodes: 6, interface: Interface::MultiGet, depth: 100, ..ClientLoad::GETS },
-            Baseline::Redis,
-        ),
+        method: Method::Clients(ClientLoad { nodes: 6, ..MULTI_GETS }, Baseline::Redis),
         goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "routed-gets-n6",
+        what: "6 nodes, routed native batches of 64 GETs / MGET of as many keys",
+        method: Method::Clients(ClientLoad { nodes: 6, ..ClientLoad::GETS }, Baseline::RedisMultiGet),
+        goal: None,
     },
     Row {
         name: "items",
@@ -559,9 +583,9 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "goodput-n15",
-        what: "15 nodes: replies within 600 ms at 4 x the peak load / the highest goodput at any load",
+        what: "15 nodes: replies within 600 ms over a whole flood / the peak, both per CPU second of the nodes",
         method: Method::Scale(15, Scale::Goodput),
-        goal: None,
+        goal: Some(Goal::AtLeast(0.9)),
     },
     Row {
         name: "crash-n80",
@@ -589,8 +613,14 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "r64-n15-tuned",
-        what: "r64-n15 with yield-before-sleep=on / Redis under SCHED_BATCH",
+        what: "r64-n15 with yield-before-sleep=on / Redis under SCHED_BATCH, both without ASLR",
         method: Method::Scale(15, Scale::Redis(Scheduling::Tuned)),
+        goal: None,
+    },
+    Row {
+        name: "r64-n15-proxied",
+        what: "15 nodes, 64 clients of random nodes / 15 Redis servers behind twemproxy, without WAIT",
+        method: Method::Scale(15, Scale::ProxiedRedis),
         goal: None,
     },
     Row {
@@ -613,7 +643,7 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "r64-n99-tuned",
-        what: "r64-n99 with yield-before-sleep=on / Redis under SCHED_BATCH",
+        what: "r64-n99 with yield-before-sleep=on / Redis under SCHED_BATCH, both without ASLR",
         method: Method::Scale(99, Scale::Redis(Scheduling::Tuned)),
         goal: None,
     },

@@ -18,7 +18,7 @@ use violet_results::result_file;
 
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
-use super::sample::{self, PEAK, Sample, VIOLET, rss_bytes};
+use super::sample::{self, ECHO, PEAK, Sample, VIOLET, rss_bytes};
 use super::{clients, course, steady, storage, strict};
 use crate::bench::subjects::{self, PORTS, REPLICAS, Running};
 use crate::servers::client_loads::HEADER_BYTES;
@@ -229,7 +229,10 @@ impl<'a> Runner<'a> {
         sample::take(VIOLET, load, pids, Duration::ZERO, SECOND, self.sustained_seconds)
     }
 
-    fn compare(&self, Comparison { nodes, clients, depth, mtu, is_sync }: Comparison) -> Result<Vec<Sample>> {
+    fn compare(
+        &self,
+        Comparison { nodes, clients, depth, mtu, is_sync, has_echo }: Comparison,
+    ) -> Result<Vec<Sample>> {
         let mut all = self.start_all(
             nodes,
             mtu.map_or(SESSIONS, |mtu| Protocol::VioletSplit(mtu - HEADER_BYTES)),
@@ -238,6 +241,11 @@ impl<'a> Runner<'a> {
         all.iter_mut().try_for_each(|subject| subject.preload(self.workload(0)))?;
         if depth == 1 {
             all[0].protocol = Protocol::Violet(Format::Raw, IdKind::Course);
+        }
+        if has_echo {
+            let port = self.arguments.port + all.len() as u16 * PORTS;
+            let cluster = self.pinned(Pinning::Apart, || subjects::echo(&self.directory, port))?;
+            all.push(Subject { name: ECHO, protocol: Protocol::Echo, cluster });
         }
         let workload = Workload { clients, depth, ..self.workload(if is_sync { 0 } else { 50 }) };
         self.interleave(&mut all, |subject, round| {

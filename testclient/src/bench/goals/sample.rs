@@ -1,5 +1,6 @@
 //! Rates, errors and costs of one server over one interval.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -31,10 +32,12 @@ pub const BEST_CASE: &str = "violet best case";
 pub const OTHER: &str = "violet other";
 /// The binary of `--other` in the scale rows, which is release 0.2.0.
 pub const RELEASE: &str = "violet 7f48d71";
-/// In a row of the memcached port, Redis for clients that cannot route either.
+/// In a row of the memcached port or of course clients, Redis for clients that cannot route either.
 pub const PROXIED: &str = "redis behind twemproxy";
 /// In the row of the 2015 design, the same cluster without its settings.
 pub const DEFAULT_SETTINGS: &str = "default settings";
+/// In the row of one busy node, a server that only returns each datagram.
+pub const ECHO: &str = "bare UDP echo";
 /// The peer of the `strict-etcd` row.
 pub const ETCD: &str = "etcd";
 
@@ -48,6 +51,12 @@ pub struct Sample {
     /// Timed out, or omitted from a batch reply.
     pub lost: u64,
     pub wrong: u64,
+    /// In a flood, the wrong replies by operation and status.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub wrong_statuses: BTreeMap<String, u64>,
+    /// In a flood, the share of a light client's requests that got a correct reply in time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub light_client_share: Option<f64>,
     pub fragments: u64,
     pub server_cpu_us_per_request: Option<f64>,
     pub busiest_server_cpu_us_per_request: Option<f64>,
@@ -55,7 +64,7 @@ pub struct Sample {
     pub packets_per_request: Option<f64>,
     pub rss_bytes_per_key: Option<f64>,
     pub rss_growth_bytes_per_key: Option<f64>,
-    /// What a storage row measures instead of a rate, as named by `Storage::quantity`.
+    /// What a row compares instead of a rate, such as `Storage::quantity`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quantity: Option<f64>,
 }

@@ -9,18 +9,19 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use violet_cli_support::aslr::SharedAddresses;
 use violet_cli_support::child;
 use violet_client::Format;
 use violet_measure::bench::pipelined::{self, Pipelined, Protocol};
-use violet_measure::bench::{Pinning, is_installed};
+use violet_measure::bench::{Peer, Pinning, is_installed};
 
 use super::outcome::{Measured, Summary, skip};
 use super::rows::{Scale, Scheduling};
 use super::runner::{LONG_ROUNDS_MAX, Runner};
-use super::sample::{self, DEFAULT_SETTINGS, PEAK, RELEASE, Sample, VIOLET};
+use super::sample::{self, DEFAULT_SETTINGS, PEAK, PROXIED, RELEASE, Sample, VIOLET};
 use crate::bench::counters::Counters;
 use crate::bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, workload};
-use crate::bench::subjects::{self, PORTS, Running};
+use crate::bench::subjects::{self, PORTS, Running, Sharding};
 use crate::flame::take::store_keys;
 use crate::interrupt::Stop;
 use crate::servers::own::OwnCluster;
@@ -30,16 +31,15 @@ use violet_measure::load::{IdKind, Signals};
 const COURSE: Protocol = Protocol::Violet(Format::Raw, IdKind::Course);
 const SECOND: Duration = Duration::from_secs(1);
 /// The first timeout of the 2016 graders.
-const TIMELY: Duration = Duration::from_millis(600);
+pub const TIMELY: Duration = Duration::from_millis(600);
 /// The measurement window: one period of the members' anti-entropy comparisons.
 const PERIOD: Duration = Duration::from_secs(10);
 /// The offered writes per second during a fault. A second with fewer than [`SERVED_MIN`] replies is degraded.
 const WRITE_RATE: u32 = 200;
 const SERVED_MIN: u64 = 160;
 const FAULT_SECONDS: u32 = 30;
-/// Offered loads as multiples of the closed-loop peak: the overload, and the steps of the search for the highest goodput.
-const OVERLOAD: f64 = 4.0;
-const LOAD_STEPS: [f64; 5] = [1.25, 1.5, 2.0, 2.5, 3.0];
+/// The offered load of an overload, as a multiple of the closed-loop peak.
+pub const OVERLOAD: f64 = 4.0;
 /// What `make run DESIGN=2015` sets.
 const DESIGN_2015: [&str; 3] = ["inline-batch=0", "workers=4", "fan-out=all"];
 
@@ -52,8 +52,8 @@ pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
     };
     let (started, one) = (Instant::now(), |quantity| vec![Sample::of_quantity(VIOLET, quantity)]);
     let samples = match method {
-        Scale::Overload => own(&|cluster| overload(runner, cluster, &[])),
-        Scale::Goodput => own(&|cluster| overload(runner, cluster, &LOAD_STEPS)),
+        Scale::Overload => own(&|cluster| overload(runner, cluster)),
+        Scale::Goodput => own(&|cluster| super::flood::measure(runner, cluster)),
         Scale::Crash(victims) => own(&|cluster| {
             cluster.nodes.kill(&Vec::from_iter(0..victims));
             degraded_seconds(&cluster.servers[victims..]).map(one)
@@ -73,7 +73,8 @@ pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
         Scale::Steadiness => own(&|cluster| {
             runner.take_seconds(&mut course_load(runner, &cluster.servers, 1_024)?, &cluster.pids())
         }),
-        Scale::Redis(scheduling) => against_redis(runner, nodes, scheduling),
+        Scale::Redis(scheduling) => against_redis(runner, nodes, scheduling, Sharding::Cluster),
+        Scale::ProxiedRedis => against_redis(runner, nodes, Scheduling::Default, Sharding::Proxy),
         Scale::Design2015 => both_designs(runner, nodes),
         Scale::Rate => against_release(runner, nodes, &|series, cluster| {
             closed_loop(runner, series, cluster, 64, PERIOD)
@@ -92,7 +93,8 @@ pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
             )])
         }),
     };
-    Ok((samples?, String::new()))
+    let note = if method == Scale::ProxiedRedis { "twemproxy cannot pass WAIT on" } else { "" };
+    Ok((samples?, note.to_owned()))
 }
 
 /// Runs `work` on a settled cluster that has all keys.
@@ -147,11 +149,26 @@ fn both_designs(runner: &Runner<'_>, nodes: usize) -> Result<Vec<Sample>> {
     })
 }
 
-fn against_redis(runner: &Runner<'_>, nodes: usize, scheduling: Scheduling) -> Result<Vec<Sample>> {
+fn against_redis(
+    runner: &Runner<'_>,
+    nodes: usize,
+    scheduling: Scheduling,
+    sharding: Sharding,
+) -> Result<Vec<Sample>> {
     let peer = *runner.peers.first().ok_or_else(|| skip("Redis is not installed"))?;
     let (directory, port) = (&runner.directory, runner.arguments.port);
-    let mut settings = runner.arguments.settings.clone();
+    let (series, awaited) = match sharding {
+        Sharding::Proxy if peer != Peer::Redis || subjects::twemproxy().is_none() => {
+            return Err(skip("it needs Redis and twemproxy (nutcracker)"));
+        }
+        Sharding::Proxy => (PROXIED, 0),
+        Sharding::Cluster | Sharding::Client => (peer.name(), subjects::REPLICAS),
+    };
+    let (mut settings, mut shared_addresses) = (runner.arguments.settings.clone(), None);
     if scheduling == Scheduling::Tuned {
+        shared_addresses = Some(
+            SharedAddresses::begin().ok_or_else(|| skip("this system does not let ASLR be turned off"))?,
+        );
         if !is_installed("chrt") {
             return Err(skip("chrt is not installed"));
         }
@@ -160,15 +177,16 @@ fn against_redis(runner: &Runner<'_>, nodes: usize, scheduling: Scheduling) -> R
         }
     }
     let mut violet = start_filled(runner, &settings, port, nodes)?;
-    let redis = subjects::peer(peer, directory, port + PORTS.max(nodes as u16), nodes, &[])?;
+    let redis =
+        subjects::sharded_peer(peer, sharding, directory, port + PORTS.max(nodes as u16), nodes, &[])?;
+    drop(shared_addresses);
     if scheduling == Scheduling::Tuned {
         redis.pids.iter().copied().try_for_each(schedule_as_batch)?;
     }
-    let open = |round| {
-        Pipelined::new(Protocol::Resp(subjects::REPLICAS), &redis.servers, workload(runner.seed, 64), round)
-    };
+    let open =
+        |round| Pipelined::new(Protocol::Resp(awaited), &redis.servers, workload(runner.seed, 64), round);
     open(0)?.preload()?;
-    let samples = runner.interleave(&mut [VIOLET, peer.name()], |series, round| match *series {
+    let samples = runner.interleave(&mut [VIOLET, series], |series, round| match *series {
         VIOLET => violet
             .take_turn(|| runner.take_round(series, &mut course_load(runner, &violet.servers, 64)?, &violet)),
         _ => redis.take_turn(|| runner.take_round(series, &mut open(round)?, &redis)),
@@ -226,8 +244,8 @@ fn open_loop(servers: &[SocketAddr], rate: u32, window: Duration) -> Steady {
     }
 }
 
-/// The baseline of a round is its closed-loop peak or, with `steps`, its highest goodput at any load.
-fn overload(runner: &Runner<'_>, cluster: &OwnCluster, steps: &[f64]) -> Result<Vec<Sample>> {
+/// The baseline of a round is its closed-loop peak.
+fn overload(runner: &Runner<'_>, cluster: &OwnCluster) -> Result<Vec<Sample>> {
     store_keys(&cluster.servers, KEYS as usize, Format::Raw)?;
     let (mut samples, mut peaks, window) = (Vec::new(), Vec::new(), 3 * SECOND);
     let offer = |rate: f64| -> Result<Sample> {
@@ -243,18 +261,11 @@ fn overload(runner: &Runner<'_>, cluster: &OwnCluster, steps: &[f64]) -> Result<
         })
     };
     for _ in 0..runner.rounds.min(LONG_ROUNDS_MAX) {
-        let mut baselines = closed_loop(runner, PEAK, cluster, 256, window)?;
+        let baselines = closed_loop(runner, PEAK, cluster, 256, window)?;
         peaks.extend(baselines.iter().map(|it| it.answered_per_second));
         let peak = Summary::of(peaks.iter().copied()).map_or(1.0, |peak| peak.median.max(1.0));
-        for step in steps {
-            baselines.push(offer(step * peak)?);
-        }
-        let overloaded = offer(OVERLOAD * peak)?;
-        baselines.extend((!steps.is_empty()).then(|| overloaded.clone()));
-        let best =
-            baselines.into_iter().max_by(|a, b| a.answered_per_second.total_cmp(&b.answered_per_second));
-        samples.extend(best.map(|best| Sample { series: PEAK, ..best }));
-        samples.push(overloaded);
+        samples.extend(baselines);
+        samples.push(offer(OVERLOAD * peak)?);
     }
     Ok(samples)
 }
