@@ -175,6 +175,8 @@ pub struct Bugs {
     pub unsure_nodes_serve_expired_items: bool,
 
     // Availability and traffic.
+    /// No node searches for a relay, so the ends of a cut link skip each other.
+    pub links_are_not_relayed: bool,
     /// There is no flow control. Every timeout queues another copy, and nothing is paced, shed or expired.
     pub links_resend_blindly: bool,
     /// Writes are refused as soon as packet loss limits a link, however brief it is.

@@ -120,6 +120,7 @@ metrics! {
         PeerUnknown "peer_unknown" "frames" "Authenticated frames from a non-member or an earlier incarnation of a member."
         PeerFenced "peer_fenced" "frames" "Frames received while this node was fenced after a pause."
         PeerUnexpected "peer_unexpected" "frames" "Acknowledgements for operations that had already finished."
+        FramesRelayed "frames_relayed" "frames" "Frames that this node passed on between the ends of a cut link."
         PeerIncomplete "peer_incomplete" "frames" "Fragmented frames that lost too many fragments to be reassembled."
         PeerShed "peer_shed" "frames" "Frames shed because the job channel was full."
         PeerShedDisk "peer_shed_disk" "frames" "Replica writes, hints and read repairs skipped because the disk is too slow, full or missing."

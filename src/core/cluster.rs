@@ -445,13 +445,26 @@ impl ClusterView {
     /// The members that currently handle a partition.
     #[must_use]
     pub fn holders(&self, partition: u16, now: Instant, suspect_after: Duration) -> Holders {
+        self.holders_among(partition, |member| self.is_available(member, now, suspect_after))
+    }
+
+    /// The holders of a value that needs TCP. A member behind a cut link counts as unavailable.
+    #[cold]
+    pub(crate) fn holders_over_tcp(&self, partition: u16, now: Instant, suspect_after: Duration) -> Holders {
+        self.holders_among(partition, |member| {
+            self.is_available(member, now, suspect_after) && !self.member(member).peer.relay.lacks_tcp()
+        })
+    }
+
+    #[inline(always)]
+    fn holders_among(&self, partition: u16, is_available: impl Fn(u16) -> bool) -> Holders {
         let list = self.table.preference_list(partition);
         let replicas = self.table.replicas().min(list.len());
         let mut holders = Holders::default();
         let mut absent = [0u16; REPLICAS_MAX];
         let mut absent_count = 0;
         for &member in &list[..replicas] {
-            if self.is_available(member, now, suspect_after) {
+            if is_available(member) {
                 holders.push(HolderInfo { member, current_replica: true, ..HolderInfo::default() });
             } else if !self.member(member).peer.is_retained() {
                 absent[absent_count] = member;
@@ -463,19 +476,19 @@ impl ClusterView {
             if absent.as_slice().is_empty() {
                 break;
             }
-            if self.is_available(member, now, suspect_after) {
+            if is_available(member) {
                 let fallback_for = absent.next().copied();
                 holders.push(HolderInfo { member, fallback_for, ..HolderInfo::default() });
             }
         }
         if !self.is_settled() {
-            self.add_former(partition, &mut holders, now, suspect_after);
+            self.add_former(partition, &mut holders, &is_available);
         }
         holders
     }
 
     /// Former replicas stay holders during a transition. One that is already a fallback replica is not added twice.
-    fn add_former(&self, partition: u16, holders: &mut Holders, now: Instant, suspect_after: Duration) {
+    fn add_former(&self, partition: u16, holders: &mut Holders, is_available: &dyn Fn(u16) -> bool) {
         let oldest = self.oldest_replicas(partition);
         for held in &mut holders.list {
             held.oldest = oldest.contains(&held.member);
@@ -483,7 +496,7 @@ impl ClusterView {
         for member in self.former_replicas(partition) {
             if let Some(held) = holders.list.iter_mut().find(|held| held.member == member) {
                 held.former |= !held.current_replica;
-            } else if self.is_available(member, now, suspect_after) {
+            } else if is_available(member) {
                 let oldest = oldest.contains(&member);
                 holders.push(HolderInfo { member, former: true, oldest, ..HolderInfo::default() });
             }

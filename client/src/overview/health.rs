@@ -73,6 +73,8 @@ struct Report {
     is_listener_bottleneck: bool,
     wiped_replica: Option<SocketAddr>,
     tcp_unreachable: Vec<SocketAddr>,
+    /// The other ends of its cut links, and whether each link is relayed.
+    cut_links: Vec<(SocketAddr, bool)>,
     /// The link that has been saturated for the longest, and for how many milliseconds.
     saturated_link: Option<(SocketAddr, u64)>,
     /// The member that its oldest write waits for, and for how many milliseconds.
@@ -269,6 +271,7 @@ impl Report {
         let clamp = |(live, capacity): (u64, u64)| {
             (if mode.is_some_and(|mode| mode.is_cache) { live.min(capacity) } else { live }, capacity)
         };
+        let cut_links = stats["cut_links"].as_array().into_iter().flatten();
         let unreachable = stats["tcp_unreachable"].as_array().into_iter().flatten();
         let member_with =
             |it: &Value, name: &str| Some((it["member"].as_str()?.parse().ok()?, it[name].as_u64()?));
@@ -288,6 +291,9 @@ impl Report {
             has_refused_space: stats["counters"]["refused_space"].as_u64().is_some_and(|count| 0 < count),
             is_disk_full: stats["disk"]["full"] == true || stats["strict"]["backups"]["log_full"] == true,
             is_listener_bottleneck: stats["listener_bottleneck"] == true,
+            cut_links: cut_links
+                .filter_map(|it| Some((it["member"].as_str()?.parse().ok()?, it["relay"].is_string())))
+                .collect(),
             tcp_unreachable: unreachable.filter_map(|address| address.as_str()?.parse().ok()).collect(),
             version: stats["version"]
                 .as_str()

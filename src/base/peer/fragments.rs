@@ -10,7 +10,7 @@
 //! Frames are split above 1,232 bytes. The fragments of one are padded to one length, so that UDP GSO can send them in one
 //! pass through the network stack. TCP would need a warm connection per pair, and adds head-of-line blocking.
 
-use super::{ENCRYPTION_BYTES, ENVELOPE_BYTES, JOINED_BYTES_MAX};
+use super::{ENCRYPTION_BYTES, ENVELOPE_BYTES, JOINED_BYTES_MAX, WRAPPER_BYTES};
 use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, VecDeque};
@@ -30,13 +30,16 @@ const GATHERED_BYTES_MAX: usize = 512 * 1024;
 /// The limit on tracked bodies. Completed ones are kept too, because their last fragment is still in flight.
 const WHOLES_MAX: usize = 1_024;
 
-const _: () = assert!(Shape::of(WHOLE_BYTES_MAX, true).fragments() <= u128::BITS as usize);
+/// Since version 11, a body with this bit in its ID has shorter fragments, which fit a packet when they are wrapped for a relay.
+pub const WRAPPED_BIT: u64 = 1 << 63;
+
+const _: () = assert!(Shape::of(WRAPPED_BIT, WHOLE_BYTES_MAX, true).fragments() <= u128::BITS as usize);
 
 /// The largest payload of a fragment. All fragments of a body are encrypted, or none is.
 #[must_use]
 #[inline]
-pub const fn bytes_max(is_encrypted: bool) -> usize {
-    if is_encrypted { FRAGMENT_BYTES_MAX - ENCRYPTION_BYTES } else { FRAGMENT_BYTES_MAX }
+pub const fn bytes_max(is_encrypted: bool, is_wrapped: bool) -> usize {
+    FRAGMENT_BYTES_MAX - is_encrypted as usize * ENCRYPTION_BYTES - is_wrapped as usize * WRAPPER_BYTES
 }
 
 /// One fragment of a frame body.
@@ -63,8 +66,8 @@ struct Shape {
 }
 
 impl Shape {
-    const fn of(whole_bytes: usize, is_encrypted: bool) -> Self {
-        let parts = whole_bytes.div_ceil(bytes_max(is_encrypted));
+    const fn of(whole: u64, whole_bytes: usize, is_encrypted: bool) -> Self {
+        let parts = whole_bytes.div_ceil(bytes_max(is_encrypted, whole & WRAPPED_BIT != 0));
         let parts = if parts == 0 { 1 } else { parts };
         Self { parts, groups: parts.div_ceil(GROUP_FRAGMENTS), fragment_bytes: whole_bytes.div_ceil(parts) }
     }
@@ -84,20 +87,20 @@ impl Fragment<'_> {
     /// them since [`BATCHES_SINCE`](super::BATCHES_SINCE).
     #[must_use]
     pub fn padding_bytes(&self, is_encrypted: bool) -> usize {
-        Shape::of(self.whole_bytes as usize, is_encrypted).fragment_bytes - self.bytes.len()
+        Shape::of(self.whole, self.whole_bytes as usize, is_encrypted).fragment_bytes - self.bytes.len()
     }
 }
 
 /// The first fragment of a body.
 #[must_use]
 pub fn first(whole: u64, bytes: &[u8], is_encrypted: bool) -> Fragment<'_> {
-    let length = Shape::of(bytes.len(), is_encrypted).fragment_bytes;
+    let length = Shape::of(whole, bytes.len(), is_encrypted).fragment_bytes;
     Fragment { whole, whole_bytes: bytes.len() as u32, index: 0, bytes: &bytes[..length] }
 }
 
 /// Emits the data fragments of a body, then its parity fragments.
 pub fn cut(whole: u64, bytes: &[u8], is_encrypted: bool, mut send: impl FnMut(Fragment<'_>)) {
-    let shape = Shape::of(bytes.len(), is_encrypted);
+    let shape = Shape::of(whole, bytes.len(), is_encrypted);
     let whole_bytes = bytes.len() as u32;
     for (index, part) in (0..).zip(bytes.chunks(shape.fragment_bytes)) {
         send(Fragment { whole, whole_bytes, index, bytes: part });
@@ -169,12 +172,11 @@ impl Reassembly {
         is_encrypted: bool,
     ) -> Reassembled {
         let length = fragment.whole_bytes as usize;
-        let (shape, index) = (Shape::of(length, is_encrypted), usize::from(fragment.index));
+        let (shape, index) = (Shape::of(fragment.whole, length, is_encrypted), usize::from(fragment.index));
         let from = index * shape.fragment_bytes;
         let is_last_part = index + 1 == shape.parts;
         let wanted = if is_last_part { length - from.min(length) } else { shape.fragment_bytes };
-        let is_possible =
-            bytes_max(is_encrypted) < length && length <= WHOLE_BYTES_MAX && index < shape.fragments();
+        let is_possible = 1 < shape.parts && length <= WHOLE_BYTES_MAX && index < shape.fragments();
         if !is_possible || ![wanted, shape.fragment_bytes].contains(&fragment.bytes.len()) {
             return Reassembled::Odd;
         }
@@ -210,7 +212,7 @@ impl Reassembly {
         if let Some(place) = self.index.get(&(fragment.whole, sender)) {
             return (place - self.evicted) as usize;
         }
-        let shape = Shape::of(fragment.whole_bytes as usize, is_encrypted);
+        let shape = Shape::of(fragment.whole, fragment.whole_bytes as usize, is_encrypted);
         let bytes = shape.fragments() * shape.fragment_bytes;
         while let Some(oldest) = self.wholes.front()
             && (GATHERED_FOR <= now.since(oldest.since)

@@ -504,6 +504,24 @@ pub enum Message<'a> {
     Fragment(Fragment<'a>),
     /// Since version 8: a part of a message on a stream.
     Part(Part<'a>),
+    /// Since version 11: asks the receiver to pass a frame on.
+    Relay {
+        /// The member for which the frame is sealed.
+        to: MemberId,
+        /// The sender is looking for a relay, so the answer must come back this way.
+        is_search: bool,
+        /// The sealed frame.
+        frame: &'a [u8],
+    },
+    /// Since version 11: the frame of a [`Message::Relay`], on its second hop.
+    Relayed {
+        /// The member that sealed it.
+        from: MemberId,
+        /// As in the [`Message::Relay`].
+        is_search: bool,
+        /// The sealed frame.
+        frame: &'a [u8],
+    },
     /// Since version 3: an encoded [`Notice`](super::notice::Notice).
     Notice(&'a [u8]),
     /// Only with `consistency=strict`, which has its own frame key: an encoded message of that mode.
@@ -601,6 +619,8 @@ impl Message<'_> {
             | Self::Notice(_)
             | Self::Strict(_)
             | Self::Fragment(_)
+            | Self::Relay { .. }
+            | Self::Relayed { .. }
             | Self::Part(_)
             | Self::Tracked { .. }
             | Self::Received(_)

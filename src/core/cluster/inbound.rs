@@ -6,6 +6,7 @@
 
 use super::peer::FrameLane;
 use crate::ids::Generation;
+use crate::peer::TEST_SEQUENCE_BIT;
 use crate::peer::stream::STREAM_SEQUENCE_BIT;
 use crate::time::{Duration, Instant};
 
@@ -55,6 +56,8 @@ pub(super) struct Inbound {
     checked: [u64; 2],
     /// The last sequence number on the TCP stream, which delivers in order.
     stream: u64,
+    /// The highest sequence number of a direct test. One that is overtaken says nothing new.
+    test: u64,
     /// The current run of stale frames: its start, length and lowest clock difference.
     stale_since: Option<Instant>,
     stale_frames: u32,
@@ -84,6 +87,7 @@ impl Default for Inbound {
             tracked: None,
             checked: [0; 2],
             stream: 0,
+            test: 0,
             datagram_frames: 0,
             skew: i64::MAX,
             skew_at: Instant::ZERO,
@@ -153,16 +157,18 @@ pub(super) struct Watermarks {
     peer: u64,
     gossip: u64,
     stream: u64,
+    test: u64,
 }
 
 impl From<Watermarks> for Inbound {
-    fn from(Watermarks { generation, latest, peer, gossip, stream }: Watermarks) -> Self {
+    fn from(Watermarks { generation, latest, peer, gossip, stream, test }: Watermarks) -> Self {
         Self {
             generation,
             latest,
             peer: Window::after(peer),
             gossip: Window::after(gossip),
             stream,
+            test,
             ..Self::default()
         }
     }
@@ -170,8 +176,8 @@ impl From<Watermarks> for Inbound {
 
 impl Inbound {
     pub fn watermarks(&self) -> Watermarks {
-        let Self { generation, latest, stream, .. } = *self;
-        Watermarks { generation, latest, peer: self.peer.highest, gossip: self.gossip.highest, stream }
+        let Self { generation, latest, stream, test, .. } = *self;
+        Watermarks { generation, latest, peer: self.peer.highest, gossip: self.gossip.highest, stream, test }
     }
 
     /// Resets the state for another generation.
@@ -182,10 +188,10 @@ impl Inbound {
     /// Whether the number is new on this lane; remembers it.
     pub fn admit(&mut self, lane: FrameLane, sequence: u64) -> bool {
         match lane {
-            FrameLane::Peer if sequence & STREAM_SEQUENCE_BIT != 0 => {
-                let is_new = self.stream < sequence;
-                self.stream = self.stream.max(sequence);
-                is_new
+            FrameLane::Peer if sequence & (STREAM_SEQUENCE_BIT | TEST_SEQUENCE_BIT) != 0 => {
+                let last =
+                    if sequence & STREAM_SEQUENCE_BIT != 0 { &mut self.stream } else { &mut self.test };
+                std::mem::replace(last, sequence.max(*last)) < sequence
             }
             FrameLane::Peer => {
                 let is_new = self.peer.admit(sequence);

@@ -225,6 +225,12 @@ impl Membership {
         self.health.expect_within(self.pace.stretched(self.pace.config().probe_rtt));
     }
 
+    /// The time in which a single crashed member is marked down, in a cluster of this size.
+    #[must_use]
+    pub fn down_within(&self, members: usize) -> Duration {
+        self.pace.down_within(members)
+    }
+
     fn on_foca(&mut self, now: Instant, packet: &[u8], sends: &mut Vec<(SocketAddr, Vec<u8>)>) -> bool {
         let Ok(mut header): Result<foca::Header<Name>, _> = PostcardCodec.decode_header(packet) else {
             return false;

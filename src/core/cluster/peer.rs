@@ -12,14 +12,14 @@ pub use archive::ArchivedPeer;
 
 use super::ejection::Lateness;
 use super::inbound::Inbound;
-use super::link::Flow;
+use super::link::{Flow, Relay};
 use super::reachability::Reachability;
 use crate::ids::{Generation, Site, Token, Version};
 use crate::metrics::Metric;
 use crate::peer::message::ANSWERED_MAX;
 use crate::peer::progress::Impairment;
 use crate::peer::stream::STREAM_SEQUENCE_BIT;
-use crate::peer::{Answered, Envelope, MemberStatus};
+use crate::peer::{Answered, Envelope, MemberStatus, TEST_SEQUENCE_BIT};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant, TailDuration, UsualDuration};
 use crossbeam_utils::CachePadded;
@@ -82,10 +82,14 @@ pub struct Peer {
     pub read_tail: TailDuration,
     /// Whether its answers are late too often.
     pub lateness: Lateness,
+    /// The way around its link, if that is cut.
+    pub relay: Relay,
     /// The link to it.
     pub flow: Flow,
     /// The last sequence number sent on the stream.
     stream_sequence: AtomicU64,
+    /// The last sequence number of a direct test.
+    test_sequence: AtomicU64,
     /// When a heartbeat last showed that it replays its log.
     loading_at: AtomicU64,
     /// When its latest ejection was first seen.
@@ -178,6 +182,11 @@ impl Peer {
     /// The next sequence number for a frame on the TCP stream to this member.
     pub(super) fn next_stream_sequence(&self) -> u64 {
         STREAM_SEQUENCE_BIT | (self.stream_sequence.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// The next sequence number for a test of the direct path to this member.
+    pub(super) fn next_test_sequence(&self) -> u64 {
+        TEST_SEQUENCE_BIT | (self.test_sequence.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     /// The ID of the next fragmented frame.
@@ -624,6 +633,15 @@ impl Peer {
         };
         let round_trip = self.round_trip();
         suspect_after + round_trip < silent_for && suspect_after / 4 + round_trip < pinged_for
+    }
+
+    /// Whether about two pings have gone unanswered. A relay that is found now prevents the verdict that the peer is silent or deaf.
+    #[must_use]
+    pub fn is_overdue(&self, now: Instant, suspect_after: Duration) -> bool {
+        let waited =
+            self.silent_for(now).max(self.reachability.unanswered_for(now).saturating_sub(suspect_after / 2));
+        let pinged_after = suspect_after * 5 / 8;
+        self.reachability.is_deaf() || (pinged_after < waited && pinged_after + self.round_trip() < waited)
     }
 
     /// Whether a ping is due. If so, records it as sent.

@@ -62,15 +62,22 @@ impl Reachability {
         self.is_deaf.load(Ordering::Relaxed)
     }
 
+    /// The time since the first request that no reply has followed.
+    pub(super) fn unanswered_for(&self, now: Instant) -> Duration {
+        match self.unanswered_since.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            since => now.since(Instant::from_nanos(since)),
+        }
+    }
+
     /// Checks whether the peer is deaf, and returns whether it needs a ping. `quiet_for` is the time since its last frame.
     pub fn review(&self, now: Instant, quiet_for: Duration, suspect_after: Duration, rtt: Duration) -> bool {
-        let since = self.unanswered_since.load(Ordering::Relaxed);
         if suspect_after + rtt < quiet_for {
             // A paused peer must be usable again with its first frame.
             self.unanswered_since.store(0, Ordering::Relaxed);
             return false;
         }
-        let overdue = if since == 0 { Duration::ZERO } else { now.since(Instant::from_nanos(since) + rtt) };
+        let overdue = self.unanswered_for(now).saturating_sub(rtt);
         if suspect_after * 5 / 2 + rtt < overdue {
             self.is_deaf.store(true, Ordering::Relaxed);
         }

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use violet::cluster::link::{INBOX_BYTES_MAX, Inbox};
 use violet::config::PeerEncryption;
 use violet::ids::MemberId;
-use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly};
+use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly, WRAPPED_BIT};
 use violet::peer::greeting::{ClusterConfig, Greeting};
 use violet::peer::message::answered::{push_answered, split_answered};
 use violet::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
@@ -41,10 +41,11 @@ static KEY: LazyLock<FrameKey> = LazyLock::new(|| FrameKey::peer(&CLUSTER_CONFIG
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=250).cycle().take(1 << 16).collect());
 
 /// Every message type. The encoder's unit tests generate these files.
-const RECORDED: [&str; 3] = [
+const RECORDED: [&str; 4] = [
     include_str!("../../../src/base/peer/message/recorded/frames-1.txt"),
     include_str!("../../../src/base/peer/message/recorded/frames-2.txt"),
     include_str!("../../../src/base/peer/message/recorded/frames-3.txt"),
+    include_str!("../../../src/base/peer/message/recorded/frames-11.txt"),
 ];
 
 pub fn check(input: &[u8]) -> Option<()> {
@@ -126,6 +127,7 @@ fn check_message(body: &[u8]) -> Option<()> {
             assert_eq!(Notice::decode(&notice.encode()), Some(notice));
         }
         Message::Strict(body) => check_strict(body)?,
+        Message::Relay { frame, .. } | Message::Relayed { frame, .. } => _ = check_datagram(frame),
         Message::Writes { entries, .. } => {
             let again = encoded(|out| GroupEntry::decode_all(entries).for_each(|entry| entry.encode(out)));
             assert!(GroupEntry::decode_all(&again).eq(GroupEntry::decode_all(entries)));
@@ -219,7 +221,8 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
     let headers = std::iter::from_fn(|| Some((*headers.take()?, headers.u32()?, headers.u16()?)));
     for ([delay_ms, sender, id, index], whole_bytes, length) in headers.take(FRAGMENTS_MAX) {
         now = now + Duration::from_millis(delay_ms.into());
-        let fragment = Fragment { whole: id.into(), whole_bytes, index, bytes: &FILLER[..length.into()] };
+        let whole = u64::from(id) | if 128 <= id { WRAPPED_BIT } else { 0 };
+        let fragment = Fragment { whole, whole_bytes, index, bytes: &FILLER[..length.into()] };
         if let Reassembled::Whole { bytes, .. } =
             reassembly.add(now, (MemberId(sender.into()), 1), &fragment, sender % 2 == 0)
         {
@@ -246,7 +249,8 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
 fn check_fragment_order(length: u16, order: &[u8]) -> Option<()> {
     let frame = &FILLER[..usize::from(length).max(FRAGMENT_BYTES_MAX + 1)];
     let (mut fragments, is_encrypted) = (Vec::new(), length % 2 == 1);
-    fragments::cut(1, frame, is_encrypted, |fragment| {
+    let id = if length % 4 < 2 { 1 } else { WRAPPED_BIT };
+    fragments::cut(id, frame, is_encrypted, |fragment| {
         fragments.push(encoded(|out| Message::Fragment(fragment).encode(out)))
     });
     let (mut reassembly, mut completed) = (Reassembly::default(), None);
@@ -281,6 +285,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
             seeds.push(tagged(DATAGRAM, &seal(&Envelope::default(), &body).repeat(2)));
             seeds.push(tagged(DATAGRAM, &encrypt(&Envelope::default(), &body).repeat(2)));
         }
+    }
+    let ping = [0, 15];
+    for frame in [seal(&Envelope::default(), &ping), encrypt(&Envelope::default(), &ping)] {
+        let mut body = encoded(|out| push_answered(out, [].into_iter()));
+        Message::Relayed { from: MemberId(1), is_search: false, frame: &frame }.encode(&mut body);
+        seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());
     }
     for notice in scan_notices() {
         let mut body = encoded(|out| push_answered(out, [].into_iter()));

@@ -1,7 +1,7 @@
 //! The rules that turn the members' reports into problems, each with its remedy. `violet-client health`, `top` and the web
 //! page all show these.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -79,12 +79,18 @@ impl Health {
     }
 
     /// Members, disks and links that do not work.
-    fn faults(&self) -> [Rule; 6] {
+    fn faults(&self) -> [Rule; 7] {
         let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
         let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
         let cause = self.reports.values().find_map(|report| Some(report.impairment.as_ref()?.cause.as_str()));
         let blocked: BTreeSet<_> = self.reports.values().flat_map(|report| &report.tcp_unreachable).collect();
         [
+            (
+                "link-cut",
+                "UDP does not pass between",
+                self.cut_links(),
+                "Open the members' port for UDP and TCP in both directions, and check the routes. A relay only buys time; without one, reads may be stale.",
+            ),
             ("impaired", "impaired", impaired, remedy_for_impairment(cause.unwrap_or_default())),
             (
                 "outside-cluster",
@@ -117,6 +123,21 @@ impl Health {
                 TCP_REMEDY,
             ),
         ]
+    }
+
+    /// Each cut link once, with both ends. Those without a relay come first.
+    fn cut_links(&self) -> Option<String> {
+        let mut links = BTreeMap::new();
+        for (own, report) in &self.reports {
+            for (other, is_relayed) in &report.cut_links {
+                *links.entry((own.min(other), own.max(other))).or_insert(true) &= is_relayed;
+            }
+        }
+        let mut links: Vec<_> = links.into_iter().collect();
+        links.sort_by_key(|(_, is_relayed)| *is_relayed);
+        listed(links.into_iter().map(|((first, second), is_relayed)| {
+            format!("{first} and {second} ({})", if is_relayed { "relayed" } else { "not relayed" })
+        }))
     }
 
     /// Partitions that strict mode does not serve.

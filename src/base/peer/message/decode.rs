@@ -188,6 +188,16 @@ impl<'a> Message<'a> {
                 index: reader.u8()?,
                 bytes: reader.rest(),
             }),
+            100 => Self::Relay {
+                to: MemberId(reader.u64()?),
+                is_search: reader.u8()? != 0,
+                frame: reader.rest(),
+            },
+            101 => Self::Relayed {
+                from: MemberId(reader.u64()?),
+                is_search: reader.u8()? != 0,
+                frame: reader.rest(),
+            },
             15 => Self::Ping,
             16 => Self::Pong,
             68 => Self::Status,

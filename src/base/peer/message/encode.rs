@@ -348,6 +348,12 @@ impl Message<'_> {
                 out.push(*index);
                 out.extend_from_slice(bytes);
             }
+            Self::Relay { to: end, is_search, frame } | Self::Relayed { from: end, is_search, frame } => {
+                out.push(if matches!(self, Self::Relay { .. }) { 100 } else { 101 });
+                push_u64(out, end.0);
+                out.push((*is_search).into());
+                out.extend_from_slice(frame);
+            }
             Self::Ping => out.push(15),
             Self::Pong => out.push(16),
             Self::Status => out.push(68),

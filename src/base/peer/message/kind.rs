@@ -51,6 +51,8 @@ impl Message<'_> {
             | Self::CatchUp { .. }
             | Self::HintsLeft { .. }
             | Self::Fragment(_)
+            | Self::Relay { .. }
+            | Self::Relayed { .. }
             | Self::Part(_) => (FrameKind::Control, 0),
         }
     }

@@ -354,6 +354,16 @@ fn samples_9() -> Vec<Message<'static>> {
     queries.into_iter().chain(records).chain(tracking).chain([Message::Repair(write)]).collect()
 }
 
+fn samples_11() -> Vec<Message<'static>> {
+    let whole = crate::peer::fragments::WRAPPED_BIT | 7;
+    vec![
+        Message::Relay { to: MemberId(1), is_search: true, frame: b"a frame" },
+        Message::Relayed { from: MemberId(1), is_search: false, frame: b"a frame" },
+        Message::Notice(Notice::LinkTest { is_answer: true, quiet_ms: Some(1) }.encode().leak()),
+        Message::Fragment(Fragment { whole, whole_bytes: 3_000, index: 2, bytes: b"part" }),
+    ]
+}
+
 #[test]
 fn a_list_ends_at_an_invalid_place_or_after_64_entries() {
     let count = |entries: &[u8]| Message::ReadResults { token: 1, entries }.operations();
@@ -385,6 +395,7 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
         samples_6(),
         samples_8(),
         samples_9(),
+        samples_11(),
         vec![Message::Strict(b"body")],
     ]
     .concat()
@@ -409,6 +420,8 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
                 | Message::Notice(_)
                 | Message::Strict(_)
                 | Message::Fragment(_)
+                | Message::Relay { .. }
+                | Message::Relayed { .. }
                 | Message::Part(_)
                 | Message::Tracked { .. }
         );
@@ -443,4 +456,5 @@ fn frames_of_each_version_are_what_they_were() {
     expect_test::expect_file!["recorded/frames-6.txt"].assert_eq(&recorded(samples_6()));
     expect_test::expect_file!["recorded/frames-8.txt"].assert_eq(&recorded(samples_8()));
     expect_test::expect_file!["recorded/frames-9.txt"].assert_eq(&recorded(samples_9()));
+    expect_test::expect_file!["recorded/frames-11.txt"].assert_eq(&recorded(samples_11()));
 }

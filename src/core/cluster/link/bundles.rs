@@ -3,7 +3,7 @@
 //! Invariant: messages keep their order, and none looks newer to its receiver than it would alone.
 
 use super::Link;
-use super::sealing::{Route, Stamp, count_frames};
+use super::sealing::{Stamp, count_frames};
 use crate::cluster::{ClusterView, Member};
 use crate::metrics::Metric;
 use crate::metrics::traffic::{FrameKind, Sent};
@@ -71,7 +71,7 @@ impl Link {
         } else {
             FRAGMENTS_MAX
         };
-        packets * fragments::bytes_max(self.encrypts_for(&member.peer))
+        packets * fragments::bytes_max(self.encrypts_for(&member.peer), member.peer.relay.is_on())
     }
 
     /// Turns the staged messages into datagrams. Those for a member that has been forgotten meanwhile are dropped.
@@ -119,8 +119,7 @@ impl Link {
         buffer: &mut Vec<u8>,
     ) -> usize {
         let Entry { stamp, kind, body } = Entry::of(outbox, &messages[0]);
-        let route =
-            Route { member, lane: messages[0].lane, stamp, is_encrypted: self.encrypts_for(&member.peer) };
+        let route = self.route(member, messages[0].lane, stamp);
         buffer.clear();
         if messages.len() == 1 {
             buffer.extend_from_slice(body);

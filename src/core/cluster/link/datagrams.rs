@@ -1,6 +1,6 @@
 //! The send path for messages: the choice of transport, piggybacked acknowledgements, and lists.
 
-use super::sealing::{Route, count_frames};
+use super::sealing::count_frames;
 use super::{Link, Payload, SMALL_BYTES_MAX};
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::metrics::traffic::FrameKind;
@@ -146,11 +146,7 @@ impl Link {
         {
             return self.stage(stamp, (member, lane), kind, outbox, write);
         }
-        let sent = self.seal_in_place(
-            &Route { member, lane, stamp, is_encrypted: self.encrypts_for(&member.peer) },
-            outbox,
-            write,
-        );
+        let sent = self.seal_in_place(&self.route(member, lane, stamp), outbox, write);
         count_frames(outbox, kind, sent);
         member.peer.flow.window.on_sent(sent.bytes);
     }

@@ -3,6 +3,7 @@
 //! Invariant: every frame, including each fragment, has its own sequence number and tag, and carries this node's status.
 
 use super::Link;
+use super::relay::Path;
 use crate::cluster::Member;
 use crate::config::CutFrames;
 use crate::metrics::Metric;
@@ -29,6 +30,19 @@ pub(super) struct Route<'a> {
     pub(super) lane: Lane,
     pub(super) stamp: Stamp,
     pub(super) is_encrypted: bool,
+    pub(super) path: Path,
+}
+
+impl Route<'_> {
+    #[inline]
+    fn is_wrapped(&self) -> bool {
+        self.path != Path::Direct
+    }
+
+    /// The ID for the next body that is cut.
+    fn next_fragmented(&self) -> u64 {
+        self.member.peer.next_fragmented() | if self.is_wrapped() { fragments::WRAPPED_BIT } else { 0 }
+    }
 }
 
 impl Link {
@@ -37,9 +51,22 @@ impl Link {
         Stamp { sent_at, status: self.member_status.load(Ordering::Acquire) }
     }
 
+    #[inline]
+    pub(super) fn route<'a>(&self, member: &'a Member, lane: Lane, stamp: Stamp) -> Route<'a> {
+        Route {
+            member,
+            lane,
+            stamp,
+            is_encrypted: self.encrypts_for(&member.peer),
+            path: member.peer.relay.path(),
+        }
+    }
+
     /// Whether long frames for this member are cut into fragments.
     pub(super) fn cuts(&self, member: &Member) -> bool {
         match self.cut_frames {
+            // The second hop is unknown.
+            CutFrames::Auto | CutFrames::Far if member.peer.relay.is_on() => true,
             CutFrames::Auto => member.peer.is_far() || !member.address.ip().is_loopback(),
             CutFrames::Far => member.peer.is_far(),
             CutFrames::Always => true,
@@ -49,7 +76,7 @@ impl Link {
 
     #[inline]
     fn must_cut(&self, route: &Route<'_>, bytes: usize) -> bool {
-        fragments::bytes_max(route.is_encrypted) < bytes && self.cuts(route.member)
+        fragments::bytes_max(route.is_encrypted, route.is_wrapped()) < bytes && self.cuts(route.member)
     }
 
     /// Sends the body that `write` appends. A short one is sealed where it was written.
@@ -65,7 +92,7 @@ impl Link {
             let start = out.len();
             write(out);
             if self.must_cut(route, out.len() - start) {
-                let (id, body) = long.insert((route.member.peer.next_fragmented(), out.split_off(start)));
+                let (id, body) = long.insert((route.next_fragmented(), out.split_off(start)));
                 self.push_fragment(route, fragments::first(*id, body, route.is_encrypted), out);
             }
         });
@@ -76,12 +103,7 @@ impl Link {
     /// Sends an encoded body.
     pub(super) fn seal_body(&self, route: &Route<'_>, outbox: &mut Outbox, body: &[u8]) -> Sent<usize> {
         if self.must_cut(route, body.len()) {
-            return self.seal_fragments(
-                route,
-                outbox,
-                (route.member.peer.next_fragmented(), body),
-                Sent::default(),
-            );
+            return self.seal_fragments(route, outbox, (route.next_fragmented(), body), Sent::default());
         }
         Sent { frames: 1, bytes: self.seal_frame(route, outbox, |out| out.extend_from_slice(body)) }
     }
@@ -134,17 +156,29 @@ impl Link {
             true => self.key.encrypt((member.id, theirs.newest, theirs.generation), &envelope, out, body),
             false => self.key.seal((member.id, theirs.newest), &envelope, out, body),
         });
-        outbox.count_frame(Message::Pong.kind_and_bytes().0, outbox.total_bytes() - start);
+        let route = self.route(member, Lane::Replication, self.stamp(now));
+        let bytes = self.finish_frame(&route, outbox.total_bytes() - start, outbox);
+        outbox.count_frame(Message::Pong.kind_and_bytes().0, bytes);
     }
 
     /// Adds one sealed frame to the outbox, and returns its length.
     #[inline]
-    fn seal_frame(&self, route: &Route<'_>, outbox: &mut Outbox, body: impl FnOnce(&mut Vec<u8>)) -> usize {
-        let (Route { member, lane, stamp, is_encrypted }, start) = (*route, outbox.total_bytes());
+    pub(super) fn seal_frame(
+        &self,
+        route: &Route<'_>,
+        outbox: &mut Outbox,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> usize {
+        let (Route { member, lane, stamp, is_encrypted, .. }, start) = (*route, outbox.total_bytes());
         outbox.send(lane, member.address, |out| {
             self.seal_into(member, is_encrypted, (member.peer.next_sequence(), stamp), out, body)
         });
-        outbox.total_bytes() - start
+        self.finish_frame(route, outbox.total_bytes() - start, outbox)
+    }
+
+    #[inline(always)]
+    fn finish_frame(&self, route: &Route<'_>, bytes: usize, outbox: &mut Outbox) -> usize {
+        if route.is_wrapped() { self.relay_last(route, bytes, outbox) } else { bytes }
     }
 
     /// Appends a frame with this sequence number.

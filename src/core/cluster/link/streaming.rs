@@ -59,6 +59,7 @@ impl Link {
     pub(super) fn may_choose_stream(&self, peer: &Peer, stream: &Stream) -> bool {
         peer.flow.is_constrained()
             && !stream.is_broken()
+            && !peer.relay.lacks_tcp()
             && self.speaks(peer, FLOW_CONTROL_SINCE)
             && !inject!(self, links_resend_blindly)
     }
@@ -98,6 +99,9 @@ impl Link {
             }
             (is_copy, is_streamed)
         });
+        if needs_stream {
+            peer.relay.note_tcp_needed();
+        }
         if is_copy {
             outbox.count(Metric::ResendsAvoided);
         } else if is_streamed {

@@ -157,6 +157,19 @@ impl Membership {
         Some(header.src)
     }
 
+    /// The member whose probe or acknowledgement this packet brings through a third member.
+    #[must_use]
+    pub fn indirect_sender_of(packet: &[u8]) -> Option<MemberId> {
+        let header: foca::Header<Name> =
+            PostcardCodec.decode_header(packet.strip_prefix(&[KIND_FOCA])?).ok()?;
+        match header.message {
+            foca::Message::IndirectPing { origin, .. } | foca::Message::ForwardedAck { origin, .. } => {
+                Some(origin.id)
+            }
+            _ => None,
+        }
+    }
+
     /// A member's latest known generation; 0 if unknown.
     #[must_use]
     pub fn latest_start_of(&self, id: MemberId) -> Generation {

@@ -78,6 +78,12 @@ impl Pace {
         self.stretched(suspect * self.slower)
     }
 
+    /// The time in which a single crashed member is marked down: that until some member probes it, and its suspicion.
+    pub(super) fn down_within(self, members: usize) -> Duration {
+        const PROBED_WITHIN_PERIODS: u32 = 8;
+        self.stretched(self.config().probe_period * PROBED_WITHIN_PERIODS) + self.suspect_for(members)
+    }
+
     /// Foca's configuration. Its periodic announcements are off, because [`super::Membership`] dials by itself. Dead
     /// members are never removed, because gossip from other nodes would bring them back. A member ID has one entry for
     /// all its generations, so the number of IDs bounds the memory.

@@ -13,6 +13,7 @@ pub struct ArchivedPeer {
     inbound: Watermarks,
     sequence: u64,
     stream_sequence: u64,
+    test_sequence: u64,
     fragmented: u64,
     heard_at: u64,
     lost: bool,
@@ -26,6 +27,7 @@ impl ArchivedPeer {
             inbound: peer.inbound.lock().watermarks(),
             sequence: peer.traffic.sequence.load(Relaxed),
             stream_sequence: peer.stream_sequence.load(Relaxed),
+            test_sequence: peer.test_sequence.load(Relaxed),
             fragmented: peer.traffic.fragmented.load(Relaxed),
             heard_at: peer.traffic.heard_at.load(Relaxed),
             lost: peer.lost.load(Relaxed),
@@ -45,6 +47,7 @@ impl ArchivedPeer {
         let peer = Peer {
             traffic: traffic.into(),
             stream_sequence: self.stream_sequence.into(),
+            test_sequence: self.test_sequence.into(),
             generation: inbound.generation.into(),
             lost: self.lost.into(),
             ..Peer::default()

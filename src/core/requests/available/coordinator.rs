@@ -7,6 +7,7 @@
 
 pub mod chain;
 pub mod completion;
+mod cut_links;
 mod degraded;
 mod early_resend;
 mod fast_path;

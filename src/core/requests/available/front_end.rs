@@ -28,6 +28,7 @@ use super::read_op::ReadOp;
 use super::reply_cache::ReplyCache;
 use super::waiter::Waiter;
 use crate::cluster::Turn;
+use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
 use crate::config::ReplyMode;
 use crate::metrics::Metric;
 use crate::requests::op::{Action, Change, Op};
@@ -108,7 +109,7 @@ impl FrontEnd {
     }
 
     #[inline]
-    fn start(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration) {
+    pub(super) fn start(&self, turn: &mut Turn<'_>, op: &Op<'_>, waited: Duration) {
         if !self.shared.states.condition().has_joined() {
             self.refuse_before_join(turn, op);
         } else if let Some(time) = self.shared.states.holds_requests_for() {
@@ -171,7 +172,10 @@ impl FrontEnd {
         let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
         let my_place = mutation.place_of(turn.view.me());
         // A second coordinator would break the atomicity of item commands, so they wait until the first is unavailable.
-        let leader = mutation.leading_place(turn, is_retry && !matches!(action, Action::Item(_)));
+        let mut leader = mutation.leading_place(turn, is_retry && !matches!(action, Action::Item(_)));
+        if DATAGRAM_VALUE_BYTES_MAX < arrival.op.datagram.len() {
+            leader = mutation.place_over_tcp(turn, leader);
+        }
         let is_mine = my_place == Some(leader);
         if is_mine && self.coordinator.accepts(turn, arrival, partition) {
             return self.coordinator.start_write(turn, arrival, &mutation);

@@ -139,6 +139,8 @@ impl RequestContext {
             | Message::Status
             | Message::Pong
             | Message::Fragment(_)
+            | Message::Relay { .. }
+            | Message::Relayed { .. }
             | Message::Part(_)
             | Message::Tracked { .. }
             | Message::Received(_)

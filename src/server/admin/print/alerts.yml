@@ -155,6 +155,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is impaired: {{ $labels.cause }}"
           description: "If its disk is stalled, repair or replace it. If replication is stalled, allow TCP between the members. If an older cluster lists it, see the node's log."
+      - alert: VioletLinkCut
+        expr: violet_cut_links > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a cut link to another member"
+          description: "UDP does not pass between them, although both run. A relay only buys time. Run violet-client health to find both ends, and repair the firewall or route."
       - alert: VioletTcpBlocked
         expr: max by (job, namespace, cluster) (violet_members_tcp_unreachable) > 0
         for: 5m

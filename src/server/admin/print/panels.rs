@@ -152,6 +152,7 @@ const REPLICATION: &[Panel] = &[
         queries: &[
             ("max by ($clusters, state) (violet_members{$nodes})", "{{state}}"),
             ("max by ($clusters) (violet_members_tcp_unreachable{$nodes})", "TCP blocked"),
+            ("max by ($clusters) (violet_cut_links{$nodes})", "link cut"),
         ],
     },
     Panel {

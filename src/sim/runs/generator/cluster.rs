@@ -134,7 +134,7 @@ fn draw_features(options: &Options, profile: FaultProfile) -> Features {
     };
     let is_on_disk = one_in(6, "values") && durability.is_some() && backups == 0;
     let (_, releases) = Release::split();
-    let release = releases.len() - pick(seed, "release", &[1, 1, 1, 2, 2, 3, 4]);
+    let release = releases.len() - pick(seed, "release", &[1, 1, 1, 3, 4, 5, 6]);
     Features {
         consistency,
         backups,

@@ -7,7 +7,7 @@
 
 use crate::cluster::link::Link;
 use crate::cluster::link::retry::PROCESSING_TIME;
-use crate::cluster::link::sealing::{Route, count_frames};
+use crate::cluster::link::sealing::count_frames;
 use crate::cluster::{Member, Turn};
 use crate::ids::MemberId;
 use crate::outbox::Lane;
@@ -147,12 +147,8 @@ impl Link {
         let message = Message::Notice(&notice);
         push_answered(&mut body, [].into_iter());
         message.encode(&mut body);
-        let (stamp, is_encrypted) = (self.stamp(turn.now), self.encrypts_for(&member.peer));
-        let sent = self.seal_body(
-            &Route { member, lane: Lane::Replication, stamp, is_encrypted },
-            turn.outbox,
-            &body,
-        );
+        let sent =
+            self.seal_body(&self.route(member, Lane::Replication, self.stamp(turn.now)), turn.outbox, &body);
         count_frames(turn.outbox, message.kind_and_bytes().0, sent);
         member.peer.flow.window.on_sent(sent.bytes);
     }

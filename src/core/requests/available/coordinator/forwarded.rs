@@ -13,7 +13,9 @@ use crate::peer::{FastPath, Message};
 use crate::replica::state::Candidacy;
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::Mutation;
-use crate::requests::op::{Action, Change, Decoded, Op, ReplyRoute, ReplyTo, decode, decode_into};
+use crate::requests::op::{
+    Action, Change, Decoded, Op, ReplyRoute, ReplyShape, ReplyTo, decode, decode_into,
+};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::places_in;
 use crate::requests::shared::cold::Sender;
@@ -88,8 +90,15 @@ impl Coordinator {
         None
     }
 
-    /// Handles a mutation that another member forwarded.
-    pub fn on_forward(&self, turn: &mut Turn<'_>, message: &Message<'_>, late_by: Duration) {
+    /// Handles a mutation that another member forwarded. The read of an item goes to `on_read`, with its age.
+    #[inline]
+    pub(crate) fn on_forward(
+        &self,
+        turn: &mut Turn<'_>,
+        message: &Message<'_>,
+        late_by: Duration,
+        on_read: impl FnOnce(&mut Turn<'_>, &Op<'_>, Duration),
+    ) {
         let Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } = *message else {
             return;
         };
@@ -116,7 +125,12 @@ impl Coordinator {
             Decoded::Invalid(..) | Decoded::Dropped(_) => return turn.outbox.count(Metric::DroppedTooShort),
             Decoded::Batch(_) | Decoded::Command(..) => return turn.outbox.count(Metric::PeerUnexpected),
         };
-        let Some(change) = op.action.change() else { return turn.outbox.count(Metric::PeerUnexpected) };
+        let Some(change) = op.action.change() else {
+            return match op.client.shape {
+                ReplyShape::Item if !is_own => on_read(turn, op, waited),
+                _ => turn.outbox.count(Metric::PeerUnexpected),
+            };
+        };
         if !siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {
             return self.shared.answer_status(turn, &op.client, Status::Malformed);
         }

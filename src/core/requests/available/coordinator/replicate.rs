@@ -11,6 +11,7 @@
 
 use super::Coordinator;
 use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
+use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
 use crate::cluster::{HolderInfo, Turn};
 use crate::config::WriteRule;
 use crate::ids::{Form, MemberId, Token, Version};
@@ -142,6 +143,14 @@ impl Coordinator {
         write: &Write<'_>,
         holders: &[HolderInfo],
     ) {
+        let over_tcp;
+        let mut holders = holders;
+        if write.value.is_some_and(|value| DATAGRAM_VALUE_BYTES_MAX < value.bytes.len())
+            && holders.iter().any(|holder| turn.view.member(holder.member).peer.relay.lacks_tcp())
+        {
+            over_tcp = self.bypass_cut_links(turn, op, write);
+            holders = over_tcp.as_slice();
+        }
         self.add_targets(turn, op, holders);
         for target in &op.targets {
             if !self.send_commit(turn, token, op, target, write) {

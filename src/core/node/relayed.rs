@@ -1,0 +1,36 @@
+//! Receives the messages of the [relay](crate::cluster::link).
+//!
+//! Invariant: a relayed frame passes the same checks as a direct one, and cannot carry another.
+
+use super::Node;
+use super::frames::Delay;
+use crate::cluster::Turn;
+use crate::ids::OwnAddress;
+use crate::metrics::Metric;
+use crate::outbox::Datagram;
+use crate::peer::Message;
+
+impl Node {
+    /// Handles [`Message::Relay`] and [`Message::Relayed`].
+    #[cold]
+    #[inline(never)]
+    pub(super) fn on_wrapper(&self, turn: &mut Turn<'_>, sender: u16, message: &Message<'_>, delay: Delay) {
+        let (view, sender) = (turn.view, turn.view.member(sender));
+        match *message {
+            Message::Relay { to, is_search, frame } if !delay.is_relayed => {
+                self.link.pass_on(turn, sender, to, is_search, frame)
+            }
+            Message::Relayed { from, is_search, frame } if !delay.is_relayed && from != sender.id => {
+                let Some(origin) = view.index_of(from).filter(|it| *it != view.me()) else {
+                    return turn.outbox.count(Metric::PeerUnknown);
+                };
+                let origin = view.member(origin);
+                self.link.on_relayed(turn, origin, sender, is_search);
+                // The relay has checked that the frame came from the origin's address.
+                let (to, received_at) = (OwnAddress::default(), delay.received_at);
+                self.on_frame(turn, &Datagram { from: origin.address, to, received_at, bytes: frame }, true);
+            }
+            _ => turn.outbox.count(Metric::PeerMalformed),
+        }
+    }
+}
