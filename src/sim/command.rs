@@ -163,7 +163,11 @@ pub fn command() -> Command {
 }
 
 fn named_profiles() -> impl Iterator<Item = FaultProfile> {
-    FaultProfile::ALL.into_iter().chain([FaultProfile::Scripts, FaultProfile::Interleavings])
+    FaultProfile::ALL.into_iter().chain([
+        FaultProfile::Cuts,
+        FaultProfile::Scripts,
+        FaultProfile::Interleavings,
+    ])
 }
 
 /// Whether the generated scripts are wanted, and no run.

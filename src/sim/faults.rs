@@ -4,7 +4,7 @@
 
 pub mod fault_log;
 pub mod features;
-mod network;
+pub(crate) mod network;
 pub mod profile;
 pub mod release;
 pub mod size;
@@ -325,6 +325,10 @@ pub fn plan(
     }
     if all || profile == FaultProfile::Split {
         network::plan_partitions(nodes, &mut plan, (from, until), briefly, variant.long_partition, rng);
+    }
+    if profile == FaultProfile::Cuts {
+        let cuts = network::bridged_cuts(nodes, rng).into_iter();
+        plan.extend(cuts.map(|(some, others, both_ways)| (from, Fault::Split(some, others, both_ways))));
     }
     if matches!(profile, FaultProfile::Forget | FaultProfile::Tombstones) {
         plan_absences(nodes, &mut plan, (from, until), rng);

@@ -1,6 +1,6 @@
 //! Seeded schedules of network faults: partitions of several shapes, and size-dependent loss.
 //!
-//! Invariant: at most one partition and one size limit are active at a time, and clients reach every node.
+//! Invariant: at most one partition or set of cuts and one size limit are active at a time, and clients reach every node.
 
 use super::{Fault, Faults};
 use crate::time::{Duration, Instant};
@@ -8,6 +8,8 @@ use violet_link::Rng;
 
 /// Long enough for the sides to remove each other with default settings.
 pub const LONG_PARTITION: Duration = Duration::from_secs(30);
+/// The share of all pairs that are cut when several are.
+const CUT_PERCENT: usize = 5;
 /// The IPv4 and UDP headers.
 const HEADER_BYTES: usize = 28;
 /// Pings fit through a black hole, most writes do not.
@@ -46,6 +48,30 @@ fn partition(nodes: usize, rng: &mut Rng) -> Fault {
         3 | 4 if 3 <= nodes => Fault::Split(larger.split_off(1), smaller, true),
         _ => Fault::Split(larger, smaller, true),
     }
+}
+
+/// Cuts whose ends all reach one other node: one link, several, or those between two groups. Each is two groups, and
+/// whether both directions are cut.
+pub(crate) fn bridged_cuts(nodes: usize, rng: &mut Rng) -> Vec<(Vec<usize>, Vec<usize>, bool)> {
+    let mut ends: Vec<usize> = (0..nodes).collect();
+    (1..nodes).for_each(|last| ends.swap(last, rng.index(last + 1)));
+    ends.pop();
+    if ends.len() < 2 {
+        return Vec::new();
+    }
+    let links = match rng.below(3) {
+        0 => 1,
+        1 => (nodes * (nodes - 1) / 2 * CUT_PERCENT / 100).max(2),
+        _ => {
+            let others = ends.split_off(1 + rng.index(ends.len() - 1));
+            return vec![(ends, others, rng.chance(750_000))];
+        }
+    };
+    let link = |_| {
+        let (first, step) = (rng.index(ends.len()), 1 + rng.index(ends.len() - 1));
+        (vec![ends[first]], vec![ends[(first + step) % ends.len()]], rng.chance(750_000))
+    };
+    (0..links).map(link).collect()
 }
 
 /// Either a path that drops IP fragments for the rest of the run, or black holes of a few seconds.

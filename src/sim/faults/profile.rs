@@ -72,6 +72,8 @@ pub enum FaultProfile {
     Congested,
     /// Many nodes share two cores, and are all paused at once.
     Crowded,
+    /// Links stay cut while a third node reaches both ends: one, several, or all across a bridge; not chosen by a seed.
+    Cuts,
     /// A [generated script](crate::runs::generator) with any faults; not chosen by a seed.
     Scripts,
     /// A generated script as in `Scripts`, in which threads are also [held](crate::world::host::Hold); not chosen by a seed.
@@ -211,6 +213,7 @@ impl FaultProfile {
             Self::Sick => "sick",
             Self::Congested => "congested",
             Self::Crowded => "crowded",
+            Self::Cuts => "cuts",
             Self::Scripts => "scripts",
             Self::Interleavings => "interleavings",
             Self::Timeline => "timeline",
@@ -239,7 +242,7 @@ impl FaultProfile {
             Self::Far | Self::FarCrashes | Self::Busy | Self::Sync => 10,
             Self::Everything | Self::Used => 15,
             Self::Churn | Self::Rolling | Self::Power | Self::Disks | Self::Cold => 20,
-            Self::Forget | Self::Clocks | Self::Moves | Self::Sick => 30,
+            Self::Forget | Self::Clocks | Self::Moves | Self::Sick | Self::Cuts => 30,
             Self::Tombstones | Self::Full => 60,
         })
     }

@@ -18,6 +18,8 @@ pub const PARTIAL_LOSS: &str = "brief partial loss fails no more requests than t
 pub const GOODPUT_RETURNS: &str = "goodput is back within a second";
 /// A claim of the sweep.
 pub const NO_BYSTANDER: &str = "no member outside the fault is ejected";
+/// A claim of the sweep.
+pub const CUT_IS_HIDDEN: &str = "from 10 s into a cut, no request fails or reads a stale value";
 
 /// The longest packet loss that is compared with total loss: with chains, and in the default mode.
 const BRIEF_WITH_CHAINS: Duration = Duration::from_secs(1);
@@ -65,6 +67,7 @@ impl Sweep {
                 GOODPUT_RETURNS,
                 outcome.goodput_after.is_some_and(|it| it <= outcome.recovery + RETURNS_WITHIN),
             ),
+            (CUT_IS_HIDDEN, outcome.wrong_despite_relays == 0),
             (NO_BYSTANDER, outcome.ejected.iter().all(|node| case.affects(*node))),
         ];
         let broken = claims.into_iter().filter(|(_, holds)| !holds).map(|(claim, _)| claim);

@@ -22,6 +22,7 @@ mod member_list_tests;
 mod memcached_tests;
 mod overview_tests;
 mod receipt_tests;
+mod relay_tests;
 mod retention_tests;
 mod scan_tests;
 mod script_tests;

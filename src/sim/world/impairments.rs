@@ -55,7 +55,7 @@ impl World {
     }
 
     /// Whether packet loss, a bandwidth limit or a lack of CPU is injected between a node and some other.
-    fn may_miss_pings(&mut self, node: usize) -> bool {
+    pub(super) fn may_miss_pings(&mut self, node: usize) -> bool {
         let is_late = |host: &Host| {
             host.is_slow() || !host.starved_by.is_zero() || !matches!(host.preemption, Preemption::Never)
         };

@@ -80,6 +80,7 @@ impl World {
         let previous = std::mem::replace(&mut self.monitored_at, self.now);
         self.monitor_separate_clusters(previous);
         self.monitor_strains(previous, POLL_EVERY);
+        self.monitor_relayed_cuts(previous);
         let mut partitions = std::mem::take(&mut self.history.faults.partitions);
         for partition in partitions.iter_mut().filter(|partition| partition.recovered == Instant::FAR) {
             if partition.reconnected == Instant::FAR {

@@ -109,6 +109,10 @@ impl Exemptions<'_> {
         if self.model.recovered_by <= read.invoked {
             return self.of_separation(read.window());
         }
+        if self.faults.is_relayed(read.window()) {
+            let is_sloppy = || self.is_sloppy(read, write).then_some(Exemption::SloppyQuorum);
+            return self.of_separation(read.window()).or_else(is_sloppy);
+        }
         let is_unavailable = write.window().until < read.invoked
             && read.reachable.is_some_and(|reachable| Some(reachable) < write.version);
         let mut partitions = self.faults.partitions.iter();
@@ -182,7 +186,7 @@ impl Exemptions<'_> {
         };
         let is_failover_blind =
             self.model.is_quorum || self.faults.strained(&[Strain::BlindFailover]).any(applies);
-        self.faults.bypasses().any(applies)
+        (self.faults.bypasses().any(applies) && !self.faults.is_relayed(window))
             || self.of_division(window).is_some()
             || (is_failover_blind && self.faults.failovers().any(applies))
     }
@@ -281,11 +285,15 @@ impl Exemptions<'_> {
     }
 
     fn is_partitioned(self, window: Window) -> bool {
-        self.faults.partitions.iter().any(|partition| {
-            let end =
-                if partition.removed == Instant::FAR { partition.reconnected } else { partition.recovered };
-            partition.until(end.min(self.model.recovered_by)).overlaps(window)
-        })
+        !self.faults.is_relayed(window)
+            && self.faults.partitions.iter().any(|partition| {
+                let end = if partition.removed == Instant::FAR {
+                    partition.reconnected
+                } else {
+                    partition.recovered
+                };
+                partition.until(end.min(self.model.recovered_by)).overlaps(window)
+            })
     }
 
     fn is_unaware_of_pause(self, read: &Op, write: &Op) -> bool {
@@ -316,7 +324,9 @@ impl Exemptions<'_> {
         // After a removal from the layout, older siblings arrive only with the handoff.
         let deadline =
             |it: &Partition| if it.removed == Instant::FAR { self.model.recovered_by } else { Instant::FAR };
-        let is_healing = |it: &Partition| it.until(it.recovered.min(deadline(it))).overlaps(window);
+        let is_healing = |it: &Partition| {
+            it.until(it.recovered.min(deadline(it))).overlaps(window) && !self.faults.is_relayed(window)
+        };
         self.is_partitioned(window)
             .then_some(Exemption::OtherSide)
             .or_else(|| self.faults.partitions.iter().any(is_healing).then_some(Exemption::HintsPending))

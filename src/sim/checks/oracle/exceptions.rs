@@ -41,7 +41,9 @@ impl Exceptions<'_> {
             (WriteRule::Quorum | WriteRule::One, _) => true,
         };
         !(self.applies(Exception::WeakRule, || is_weak)
-            || self.applies(Exception::OtherSide, || self.is_partitioned(window))
+            || self.applies(Exception::OtherSide, || {
+                self.is_partitioned(window) && !self.faults.is_relayed(Window::at(window.until))
+            })
             || self.applies(Exception::CopiesUnavailable, || {
                 self.replicas(window) <= self.nodes_out(window).len()
             }))

@@ -34,9 +34,9 @@ impl Exceptions<'_> {
         self.absences().chain(self.membership_changes()).any(|it| self.with_recovery(it).overlaps(window))
     }
 
-    /// Whether a network partition, or the recovery from one, overlaps a window.
+    /// Whether a network partition, or the recovery from one, overlaps a window. Relayed cuts do not count.
     pub(super) fn is_partitioned(&self, window: Window) -> bool {
-        self.partitions().any(|it| self.with_recovery(it).overlaps(window))
+        !self.faults.is_relayed(window) && self.partitions().any(|it| self.with_recovery(it).overlaps(window))
     }
 
     /// The members that were stopped, paused or withdrawn, or had only just returned.

@@ -6,11 +6,13 @@
 use super::Cluster;
 use super::plan::{Hindrance, Plan, Restart, Step, Stop, Write};
 use crate::checks::oracle::Verb;
+use crate::faults::network::bridged_cuts;
 use crate::faults::profile::FaultProfile;
 use crate::runs::swarm::Options;
 use crate::time::Duration;
 use crate::world::LoadMode;
 use crate::world::host::{Handler, Hold};
+use crate::world::relayed_cuts::RELAYED_WITHIN;
 use std::num::NonZeroUsize;
 use violet_link::Rng;
 
@@ -49,6 +51,8 @@ const HOLDS_PER_STEP: usize = 3;
 const POINTS_MAX: usize = 40;
 /// Tombstones are collected after this long with `hint-keep-s=10`.
 const COLLECTED_MS: u64 = 25_000;
+/// The share of scripts that end with a lasting cut.
+const LASTING_CUT_PERCENT: u32 = 15;
 /// A rolling restart that keeps the digests changing.
 const LIGHT_RESTART: Restart = Restart { down_ms: 500, writes_per_second: 30 };
 /// One that gives the fallback replicas enough values to fill the receipt table.
@@ -81,6 +85,11 @@ pub(super) fn plan(options: &Options, profile: FaultProfile) -> Plan {
     for _ in 0..further_rounds {
         let kind = drawing.pick(&kinds);
         drawing.round(kind);
+    }
+    if matches!(profile, FaultProfile::Scripts | FaultProfile::Interleavings)
+        && drawing.percent(LASTING_CUT_PERCENT)
+    {
+        drawing.cut_for_long();
     }
     if profile == FaultProfile::Interleavings {
         drawing.add_holds();
@@ -169,6 +178,23 @@ impl Drawing {
         }
         let is_one_way = self.percent(20);
         self.steps.push(Step::Cut { from, to, is_one_way });
+    }
+
+    /// Once the other faults have ended, links stay cut while new keys are written and read through every node.
+    fn cut_for_long(&mut self) {
+        let relayed_ms = RELAYED_WITHIN.as_millis() as u64 + 500;
+        self.writes.fill(WRITES_PER_KEY_MAX);
+        self.steps.push(Step::Heal);
+        self.steps.extend((0..=self.nodes).map(Step::Return));
+        self.steps.push(Step::Run { ms: COLLECTED_MS });
+        let cuts = bridged_cuts(self.nodes, &mut self.rng).into_iter();
+        self.steps.extend(cuts.map(|(from, to, both_ways)| Step::Cut { from, to, is_one_way: !both_ways }));
+        self.write(1);
+        self.steps.push(Step::Run { ms: relayed_ms });
+        for _ in 0..2 {
+            self.write(1);
+            self.steps.extend((0..self.nodes).map(Step::Read));
+        }
     }
 
     /// The copy is taken at any earlier step, also in the middle of other faults.

@@ -30,7 +30,7 @@ impl Stage {
             | FaultProfile::Restores
             | FaultProfile::Clocks => 8 + self.rng.index(40),
             FaultProfile::Everything => 3 + self.rng.index(60),
-            FaultProfile::Split | FaultProfile::Timeline => 3 + self.rng.index(30),
+            FaultProfile::Split | FaultProfile::Cuts | FaultProfile::Timeline => 3 + self.rng.index(30),
             FaultProfile::Calm
             | FaultProfile::Skewed
             | FaultProfile::Rough

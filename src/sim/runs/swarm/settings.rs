@@ -54,6 +54,7 @@ pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
         | FaultProfile::Skewed
         | FaultProfile::Rough
         | FaultProfile::Split
+        | FaultProfile::Cuts
         | FaultProfile::Pauses
         | FaultProfile::Guests
         | FaultProfile::Crashes

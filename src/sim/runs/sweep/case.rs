@@ -15,6 +15,13 @@ const MODES: [(&str, &str); 3] =
     [("default", ""), ("strict", "consistency=strict"), ("ramcloud", "backups=2")];
 const LOSS_PERCENTS: [u8; 5] = [10, 30, 50, 80, 100];
 const DELAYS_MS: [u64; 3] = [20, 100, 400];
+const CUTS: [Fault; 3] = [
+    Fault::Cut("link", &[(&[VICTIM], &[2])]),
+    Fault::Cut("links", &[(&[VICTIM], &[2]), (&[2], &[3]), (&[3], &[VICTIM])]),
+    Fault::Cut("bridge", &[(&[VICTIM], &[2, 3])]),
+];
+/// A cut lasts beyond the time that relays may take.
+const CUT_LENGTH: Duration = Duration::from_secs(12);
 const LENGTHS_MS: [u64; 4] = [200, 600, 1_000, 3_000];
 
 /// Where a fault is. The links of clients never have one.
@@ -31,10 +38,18 @@ enum Scope {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
-    Loss { percent: u8 },
-    Delay { ms: u64 },
-    SlowFsync { ms: u64 },
+    Loss {
+        percent: u8,
+    },
+    Delay {
+        ms: u64,
+    },
+    SlowFsync {
+        ms: u64,
+    },
     Pause,
+    /// The links between each pair of groups are cut, and `n0` reaches all nodes.
+    Cut(&'static str, &'static [(&'static [usize], &'static [usize])]),
 }
 
 /// One fault in one mode.
@@ -65,6 +80,9 @@ impl Case {
         faults.push((Fault::Pause, Scope::One));
         let mut cases = Vec::new();
         for mode in MODES {
+            for scope in [Scope::Outbound, Scope::One] {
+                cases.extend(CUTS.map(|fault| Self { mode, fault, scope, length: CUT_LENGTH }));
+            }
             for &(fault, scope) in &faults {
                 cases.extend(LENGTHS_MS.map(|ms| Self {
                     mode,
@@ -98,8 +116,12 @@ impl Case {
             .then_some(Self { fault: Fault::Loss { percent: 100 }, ..self })
     }
 
+    pub(super) fn is_cut(self) -> bool {
+        matches!(self.fault, Fault::Cut(..))
+    }
+
     pub(super) fn affects(self, node: usize) -> bool {
-        node == VICTIM || self.scope == Scope::All
+        node == VICTIM || self.scope == Scope::All || (self.is_cut() && node != 0)
     }
 
     /// The script that starts the cluster. Requests wait for fsyncs only where those are the fault.
@@ -125,6 +147,10 @@ impl Case {
             }
             Fault::Pause if is_on => world.pause(VICTIM),
             Fault::Pause => world.resume(VICTIM),
+            Fault::Cut(_, cuts) if is_on => {
+                cuts.iter().for_each(|(some, others)| world.partition(some, others, self.scope == Scope::One))
+            }
+            Fault::Cut(..) => world.heal(),
         }
     }
 
@@ -150,6 +176,7 @@ impl std::fmt::Display for Case {
             Fault::Delay { ms } => format!("delay={ms}ms"),
             Fault::SlowFsync { ms } => format!("fsync={ms}ms"),
             Fault::Pause => "pause".into(),
+            Fault::Cut(name, _) => format!("cut={name}"),
         };
         let scope = match self.scope {
             Scope::Inbound => "in",

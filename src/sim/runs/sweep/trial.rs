@@ -3,7 +3,8 @@
 use super::case::{Case, NODES};
 use crate::Bugs;
 use crate::checks::convergence;
-use crate::checks::history::{Action, Op, Seen};
+use crate::checks::history::{Action, History, Op, Seen};
+use crate::faults::fault_log::Window;
 use crate::metrics::Metric;
 use crate::runs::script;
 use crate::time::{Duration, Instant};
@@ -36,6 +37,8 @@ pub(super) struct Outcome {
     pub(super) failed: usize,
     /// The other requests that were not timely.
     pub(super) late: usize,
+    /// The requests that failed or read a stale value while relays had to hide a cut.
+    pub(super) wrong_despite_relays: usize,
     /// The time from the end of the fault to the last sync or recovery before the return of goodput.
     pub(super) recovery: Duration,
     /// The time from the end of the fault to the return of goodput.
@@ -118,6 +121,9 @@ impl Trial {
         Outcome {
             failed: ops.iter().filter(|op| !has_succeeded(op)).count(),
             late: ops.iter().filter(|op| has_succeeded(op) && !is_timely(op)).count(),
+            wrong_despite_relays: (0..ops.len())
+                .filter(|it| is_wrong_despite_relays(&self.world.history, *it))
+                .count(),
             recovery,
             goodput_after: is_back.then(|| back_at.since(ended_at)),
             shed: shed.filter(|(_, count)| 0 < *count).collect(),
@@ -156,6 +162,17 @@ fn is_ejected(host: &Host) -> bool {
 
 fn has_succeeded(op: &Op) -> bool {
     matches!(op.seen, Seen::Done | Seen::Found(_) | Seen::Missing)
+}
+
+fn is_wrong_despite_relays(history: &History, number: usize) -> bool {
+    let op = &history.ops[number];
+    // The request before a GET of a key is a PUT.
+    let missed = |put: usize| {
+        let earlier = &history.ops[put];
+        has_succeeded(earlier) && earlier.window().until < op.invoked && op.seen != Seen::Found(put)
+    };
+    let is_stale = || op.action == Action::Get && number.checked_sub(KEYS).is_some_and(missed);
+    history.faults.is_relayed(Window::at(op.invoked)) && (!has_succeeded(op) || is_stale())
 }
 
 fn is_timely(op: &Op) -> bool {
