@@ -3,7 +3,7 @@
 //! They are recorded when the measurement starts, because they may all have changed by the time of the report. What
 //! went wrong meanwhile is added when it ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -55,6 +55,9 @@ pub struct HostSetup {
     pub sysctls: Vec<String>,
     /// `None` if no node runs.
     pub node: Option<NodeSetup>,
+    /// The node's links that a third member relays, each as its two ends, in order.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub relayed_links: BTreeSet<String>,
 }
 
 /// A running node.
@@ -96,6 +99,10 @@ impl Setup {
     /// Records what has changed between this setup and `end`, which was gathered after the measurement.
     pub fn finish(&mut self, end: &Self, directory: &Path) {
         self.add_faults(end.emulator.as_ref(), directory);
+        for (name, host) in &mut self.hosts {
+            host.relayed_links
+                .extend(end.hosts.get(name).iter().flat_map(|it| it.relayed_links.iter().cloned()));
+        }
         // If no host answers, it is this machine that is disconnected.
         if !end.hosts.is_empty() {
             let lost = self.hosts.keys().filter(|name| self.node(name).is_some() && end.node(name).is_none());
@@ -128,6 +135,11 @@ impl Setup {
                 .filter_map(|(host, clock)| Some((host.name.clone(), clock.ok()?.ahead_seconds)));
             self.clocks_ahead.extend(known);
         }
+    }
+
+    /// The links that were relayed at the start or the end.
+    pub fn relayed_links(&self) -> BTreeSet<&str> {
+        self.hosts.values().flat_map(|host| &host.relayed_links).map(String::as_str).collect()
     }
 
     /// The node that ran on a host.

@@ -1,14 +1,16 @@
 //! `on-host setup`: describes this host and its running node, from `/proc`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
+use violet_client::Operation;
 use violet_results::words;
 
 use super::OWN_SETTINGS;
 use super::keeper::{Paths, PidFile, boot};
+use super::on_host::own_client;
 use crate::probe::facts;
 use crate::setup::{HostSetup, NodeSetup};
 
@@ -35,8 +37,22 @@ pub fn host(dir: &Path) -> Result<HostSetup> {
         ),
         kernel: facts.kernel,
         sysctls: sysctls.collect(),
+        relayed_links: running.as_ref().and_then(|file| relayed_links(dir, file)).unwrap_or_default(),
         node: running.and_then(|file| node(file.node.pid, file.release)),
     })
+}
+
+fn relayed_links(dir: &Path, file: &PidFile) -> Option<BTreeSet<String>> {
+    let (mut client, address) = own_client(file.listen.parse().ok()?, &Paths::of(dir));
+    let stats = client.poll(&[address], Operation::GetStats).pop()?.ok()?.reply.text()?;
+    relayed_in(&serde_json::from_str(&stats).ok()?)
+}
+
+fn relayed_in(stats: &serde_json::Value) -> Option<BTreeSet<String>> {
+    let own = stats["address"].as_str()?;
+    let relayed = stats["cut_links"].as_array()?.iter().filter(|link| link["relay"].is_string());
+    let others = relayed.filter_map(|link| link["member"].as_str());
+    Some(others.map(|other| format!("{} and {}", own.min(other), own.max(other))).collect())
 }
 
 fn node(pid: i32, release: String) -> Option<NodeSetup> {
@@ -73,6 +89,16 @@ fn read(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_ends_give_a_relayed_link_one_name() {
+        let links = |own: &str, other: &str| {
+            let links =
+                serde_json::json!([{ "member": other, "relay": "c:1" }, { "member": "d:1", "relay": null }]);
+            Vec::from_iter(relayed_in(&serde_json::json!({ "address": own, "cut_links": links })).unwrap())
+        };
+        assert_eq!([links("a:1", "b:1"), links("b:1", "a:1")], [["a:1 and b:1"]; 2]);
+    }
 
     #[test]
     fn flags_override_the_environment_and_other_variables_stay_private() {

@@ -28,6 +28,7 @@ pub fn experiment(run: &Run, setup: Option<&Setup>, result: &RunResult) -> Exper
             ("network", setup.emulation.clone().unwrap_or_else(|| "real".to_owned())),
             ("sysctls", sysctls.join(" and ")),
             ("lost", setup.lost.join(" ")),
+            ("relayed", Vec::from_iter(setup.relayed_links()).join(", ")),
             ("version", of_nodes(&|node| node.version.clone())),
             ("release", of_nodes(&|node| node.release.clone())),
         ]);

@@ -64,17 +64,25 @@ pub fn never_started(sources: Sources, run: &Run) -> bool {
         && !sources.results.iter().any(|it| it.run == run.id || run.sweep.is_some() && it.sweep == run.sweep)
 }
 
-/// Adds lost hosts and an overloaded emulator to `context`. Returns the measurements that they affected.
+/// Adds lost hosts, relayed links and an overloaded emulator to `context`. Returns the measurements that they affected.
 fn add_hosts(sources: Sources, context: &mut Context) -> Vec<String> {
     let probed = sources.probes.last().into_iter().flat_map(|probe| &probe.hosts);
     let mut lost: BTreeSet<&String> =
         probed.filter(|host| host.report.is_none()).map(|host| &host.name).collect();
-    let (mut problems, mut limited) = (Vec::new(), Vec::new());
+    let (mut problems, mut limited, mut relayed) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (name, setup) in sources.setups.iter().filter_map(|(name, setup)| Some((name, setup.as_ref()?))) {
         lost.extend(&setup.lost);
         problems.extend(setup.lost.iter().map(|host| format!("{name}: the node on {host} was lost")));
+        relayed.extend(setup.relayed_links());
+        problems.extend(
+            setup.relayed_links().iter().map(|link| format!("{name}: the link between {link} was relayed")),
+        );
         limited.extend(setup.is_emulator_limited.then_some(name.as_str()));
     }
+    context.warnings.extend(relayed.first().map(|first| {
+        let links = words::several(relayed.len() as u64, "cut link", "cut links");
+        format!("Relays carried {links}, which changes the latencies; first between {first}.")
+    }));
     context.lost_hosts = lost.into_iter().cloned().collect();
     context.is_emulator_limited =
         !limited.is_empty() || sources.journal.is_some_and(|it| it.is_emulator_limited);
@@ -107,6 +115,9 @@ mod tests {
         check(Sources { setups: &[("a".into(), Some(lost))], ..good }, Tone::Bad, "nyc");
         let limited = Setup { is_emulator_limited: true, ..Setup::default() };
         check(Sources { setups: &[("a".into(), Some(limited))], ..good }, Tone::Doubtful, "emulator");
+        let host = crate::setup::HostSetup { relayed_links: ["a and b".into()].into(), ..Default::default() };
+        let relayed = Setup { hosts: [("fra".into(), host)].into(), ..Setup::default() };
+        check(Sources { setups: &[("a".into(), Some(relayed))], ..good }, Tone::Doubtful, "between a and b");
         let journal = Journal { failed: vec!["idle".into()], ..Journal::default() };
         check(Sources { journal: Some(&journal), ..good }, Tone::Bad, "step: idle");
         let mut probe = crate::probe::samples::probe(&[&[0.0, 10.0], &[10.0, 0.0]]);
