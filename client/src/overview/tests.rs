@@ -76,6 +76,22 @@ fn shedding_gets_a_note_for_each_reason_and_no_warning() {
 }
 
 #[test]
+fn a_cut_link_is_named_once_with_both_ends_even_if_one_reports_it() {
+    let cut = |links: &[(u16, Option<&str>)]| {
+        let links = links.iter().map(|(other, relay)| json!({ "member": address(*other), "relay": relay }));
+        answer(0, |stats| stats["cut_links"] = links.collect())
+    };
+    let answers = [cut(&[(2, Some("relay"))]), cut(&[(1, Some("relay")), (3, None)]), well(0)];
+    let mut sheet = Sheet::default();
+    sheet.add(at(1), address(1), (1..).zip(answers).map(|(number, it)| (listed(number, true), it)).collect());
+    let text = format!("{:?}", sheet.health().warnings());
+    assert!(
+        text.contains("10.0.0.1:2 and 10.0.0.1:3 (not relayed), 10.0.0.1:1 and 10.0.0.1:2 (relayed)\""),
+        "{text}"
+    );
+}
+
+#[test]
 fn mixed_versions_get_a_note_and_no_warning() {
     let of = |version: &str| answer(0, |stats| stats["version"] = version.into());
     let refusal = Some(Answer { stats: String::new(), after: None });

@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn one_piece_of_each_group_may_be_lost_whichever_it_is() {
         for length in [FRAGMENT_BYTES_MAX + 1, 2 * FRAGMENT_BYTES_MAX, 10_000, 20_000, WHOLE_BYTES_MAX] {
-            let (bytes, shape) = (contents(length), Shape::of(length, false));
+            let (bytes, shape) = (contents(length), Shape::of(0, length, false));
             let mut reassembly = Reassembly::default();
             assert_eq!(send(&mut reassembly, 0, &bytes, &[]), Some((bytes.clone(), false)), "{length}");
             for lost in 0..shape.fragments() as u8 {

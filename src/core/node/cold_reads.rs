@@ -37,11 +37,7 @@ impl Node {
     }
 
     fn resume_frame(&self, turn: &mut Turn<'_>, parked_at: Instant, frame: &ParkedFrame) {
-        let delay = Delay {
-            late_by: frame.late_by + turn.now.since(parked_at),
-            received_at: parked_at,
-            is_relayed: false,
-        };
+        let delay = Delay { late_by: frame.late_by + turn.now.since(parked_at), received_at: parked_at };
         match turn.view.index_of(frame.from).zip(Message::decode(&frame.body)) {
             Some((from, message)) if delay.late_by < self.stale_after => {
                 self.on_message(turn, from, &message, delay)

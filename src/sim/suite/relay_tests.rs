@@ -2,7 +2,10 @@
 
 use super::Bugs;
 use super::features::Draw;
-use super::peer::JOINED_BYTES_MAX;
+use super::limit_tests::{CLIENT, Cluster, put, status};
+use super::metrics::{Metric, Metrics};
+use super::outbox::Outbox;
+use super::peer::{JOINED_BYTES_MAX, Message, peek};
 use super::profile::FaultProfile::Cuts;
 use super::report::story_of;
 use super::script::play;
@@ -11,6 +14,8 @@ use super::strict_tests::options;
 use super::swarm::{self, Options};
 use super::sweep::{CUT_IS_HIDDEN, Case, Sweep};
 use crate::config::Consistency::{Available, Strict};
+use crate::time::Duration;
+use violet_client::Status;
 
 fn cuts(seed: u64, nodes: usize) -> Options {
     Options {
@@ -99,4 +104,40 @@ fn values_that_need_tcp_pass_a_cut_link_and_a_bridge() {
     for (nodes, cut) in [(3, "n0|n1"), (5, "n0 n3|n1 n4"), (9, "n0 n2 n3 n4|n1 n5 n6 n7")] {
         assert_eq!(large_values("", nodes, cut), [18, 18], "{cut}");
     }
+}
+
+#[test]
+fn a_relayed_frame_cannot_be_replayed_or_relayed_again() {
+    let mut cluster =
+        Cluster::with_bugs(3, &[("replicas", "1"), ("peer-encryption", "accept")], Bugs::default());
+    cluster.0.partition(&[0], &[1], true);
+    cluster.0.run_for(Duration::from_secs(6));
+    let [origin, end, relay] = [0, 1, 2].map(|node| cluster.0.hosts[node].address);
+    let [first_hop] = &cluster.handle(0, CLIENT, &put(1, cluster.key_coordinated_by(1)))[..] else {
+        panic!()
+    };
+    let [second_hop] = &cluster.handle(2, origin, &first_hop.1)[..] else { panic!() };
+    assert_eq!((first_hop.0, second_hop.0), (relay, end));
+    assert_eq!(status(&cluster.handle(1, relay, &second_hop.1)), Some(Status::Success));
+    let Some((_, Message::Relayed { frame, .. })) = peek(&second_hop.1).next() else { panic!() };
+    for (node, from, replayed) in
+        [(2, origin, &first_hop.1[..]), (1, relay, &second_hop.1), (1, origin, frame)]
+    {
+        let before = cluster.count(node, Metric::PeerReplayed);
+        assert_eq!(
+            (cluster.handle(node, from, replayed), cluster.count(node, Metric::PeerReplayed)),
+            (vec![], before + 1)
+        );
+    }
+
+    // The frame that reaches n1 through the relay asks it to pass another one on.
+    let (sender, mut outbox) =
+        (&cluster.0.hosts[0].process.as_ref().unwrap().node, Outbox::new(Metrics::default().sheet()));
+    let (view, now) = (sender.view(), cluster.0.hosts[0].local(cluster.0.now));
+    let [end_id, relay_id] = [1, 2].map(|node| cluster.0.hosts[node].id);
+    let nested = Message::Relay { to: relay_id, is_search: false, frame };
+    sender.link().send(now, &view, view.index_of(end_id).unwrap(), &nested, &mut outbox);
+    let wrapped = outbox.bytes(&outbox.sends()[0]).to_vec();
+    let [passed] = &cluster.handle(2, origin, &wrapped)[..] else { panic!() };
+    assert_eq!((cluster.handle(1, relay, &passed.1), cluster.count(1, Metric::PeerMalformed)), (vec![], 1));
 }

@@ -1,6 +1,7 @@
 //! The send path for messages: the choice of transport, piggybacked acknowledgements, and lists.
 
-use super::sealing::count_frames;
+use super::relay::Path;
+use super::sealing::{Route, count_frames};
 use super::{Link, Payload, SMALL_BYTES_MAX};
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::metrics::traffic::FrameKind;
@@ -119,19 +120,58 @@ impl Link {
         outbox: &mut Outbox,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        if member.peer.flow.loss.is_recent() {
+        let (is_lossy, is_relayed) = (member.peer.flow.loss.is_recent(), member.peer.relay.is_on());
+        if is_lossy {
             self.report_heavy_loss(now, member, message, outbox);
-            if self.may_track(member, message, kind) {
-                let mut body = Vec::new();
-                write(&mut body);
-                return self.send_tracked(now, member, kind, body, outbox);
-            }
         }
-        self.send_once(now, member, (message, kind), outbox, write);
+        let is_tracked = is_lossy && self.may_track(member, message, kind);
+        if is_tracked || is_relayed {
+            let mut body = Vec::new();
+            write(&mut body);
+            return match is_tracked {
+                true => self.send_tracked(now, member, kind, body, outbox),
+                false => self.send_encoded(now, member, (message, kind), &body, outbox),
+            };
+        }
+        self.send_directly(now, member, (message, kind), outbox, write);
+    }
+
+    /// Sends a message without acknowledgements or tracking.
+    pub(super) fn send_once(
+        &self,
+        now: Instant,
+        member: &Member,
+        (message, kind): (&Message<'_>, FrameKind),
+        outbox: &mut Outbox,
+    ) {
+        let mut body = outbox.lend();
+        push_answered(&mut body, [].into_iter());
+        message.encode(&mut body);
+        self.send_encoded(now, member, (message, kind), &body, outbox);
+        outbox.give_back(body);
+    }
+
+    /// Sends the encoded body of a message, through the member's relay if it has one.
+    #[inline(never)]
+    fn send_encoded(
+        &self,
+        now: Instant,
+        member: &Member,
+        (message, kind): (&Message<'_>, FrameKind),
+        body: &[u8],
+        outbox: &mut Outbox,
+    ) {
+        let (lane, stamp) = (lane_of(message), self.stamp(now));
+        if is_bundled(message, outbox) {
+            return self.stage(stamp, (member, lane), kind, outbox, |out| out.extend_from_slice(body));
+        }
+        let sent = self.seal_body(&self.route(member, lane, stamp), outbox, body);
+        count_frames(outbox, kind, sent);
+        member.peer.flow.window.on_sent(sent.bytes);
     }
 
     #[inline(always)]
-    pub(super) fn send_once(
+    fn send_directly(
         &self,
         now: Instant,
         member: &Member,
@@ -140,13 +180,14 @@ impl Link {
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         let (lane, stamp) = (lane_of(message), self.stamp(now));
-        // Probes and echoes are never bundled: a probe counts the frames before it, and measures the RTT of one packet.
-        if outbox.bundling() != Bundling::Off
-            && !matches!(message, Message::Probe { .. } | Message::Echo { .. })
-        {
+        if is_bundled(message, outbox) {
             return self.stage(stamp, (member, lane), kind, outbox, write);
         }
-        let sent = self.seal_in_place(&self.route(member, lane, stamp), outbox, write);
+        let sent = self.seal_in_place(
+            &Route { member, lane, stamp, is_encrypted: self.encrypts_for(&member.peer), path: Path::Direct },
+            outbox,
+            write,
+        );
         count_frames(outbox, kind, sent);
         member.peer.flow.window.on_sent(sent.bytes);
     }
@@ -159,6 +200,12 @@ impl Link {
     pub(crate) fn send_notice(&self, turn: &mut Turn<'_>, to: u16, notice: &Notice) {
         self.send_message(turn, to, &Message::Notice(&notice.encode()));
     }
+}
+
+/// Probes and echoes are never bundled: a probe counts the frames before it, and measures the RTT of one packet.
+#[inline(always)]
+fn is_bundled(message: &Message<'_>, outbox: &Outbox) -> bool {
+    outbox.bundling() != Bundling::Off && !matches!(message, Message::Probe { .. } | Message::Echo { .. })
 }
 
 #[inline]

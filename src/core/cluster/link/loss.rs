@@ -6,7 +6,6 @@
 use super::Link;
 use crate::cluster::{Member, Peer, Turn};
 use crate::outbox::{Bundling, Outbox};
-use crate::peer::message::answered::push_answered;
 use crate::peer::{Message, TRACKING_SINCE};
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
@@ -140,10 +139,7 @@ impl Link {
                 outbox.set_bundling(Bundling::Packets);
             }
             let report = Message::FramesLost(rate);
-            self.send_once(now, member, (&report, report.kind_and_bytes().0), outbox, |out| {
-                push_answered(out, [].into_iter());
-                report.encode(out);
-            });
+            self.send_once(now, member, (&report, report.kind_and_bytes().0), outbox);
         }
     }
 

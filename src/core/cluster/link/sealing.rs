@@ -79,7 +79,7 @@ impl Link {
         fragments::bytes_max(route.is_encrypted, route.is_wrapped()) < bytes && self.cuts(route.member)
     }
 
-    /// Sends the body that `write` appends. A short one is sealed where it was written.
+    /// Sends the body that `write` appends on a direct route. A short one is sealed where it was written.
     #[inline]
     pub(super) fn seal_in_place(
         &self,
@@ -91,8 +91,9 @@ impl Link {
         let bytes = self.seal_frame(route, outbox, |out| {
             let start = out.len();
             write(out);
-            if self.must_cut(route, out.len() - start) {
-                let (id, body) = long.insert((route.next_fragmented(), out.split_off(start)));
+            if fragments::bytes_max(route.is_encrypted, false) < out.len() - start && self.cuts(route.member)
+            {
+                let (id, body) = long.insert((route.member.peer.next_fragmented(), out.split_off(start)));
                 self.push_fragment(route, fragments::first(*id, body, route.is_encrypted), out);
             }
         });
@@ -105,7 +106,7 @@ impl Link {
         if self.must_cut(route, body.len()) {
             return self.seal_fragments(route, outbox, (route.next_fragmented(), body), Sent::default());
         }
-        Sent { frames: 1, bytes: self.seal_frame(route, outbox, |out| out.extend_from_slice(body)) }
+        Sent { frames: 1, bytes: self.send_frame(route, outbox, |out| out.extend_from_slice(body)) }
     }
 
     /// Sends the fragments of a body that follow those already `sent`.
@@ -121,7 +122,7 @@ impl Link {
         self.common.bursts.members.on_fragments(route.member.id);
         fragments::cut(id, body, route.is_encrypted, |fragment| {
             if sent.frames == usize::from(fragment.index) {
-                sent.bytes += self.seal_frame(route, outbox, |out| self.push_fragment(route, fragment, out));
+                sent.bytes += self.send_frame(route, outbox, |out| self.push_fragment(route, fragment, out));
                 sent.frames += 1;
             }
         });
@@ -173,7 +174,14 @@ impl Link {
         outbox.send(lane, member.address, |out| {
             self.seal_into(member, is_encrypted, (member.peer.next_sequence(), stamp), out, body)
         });
-        self.finish_frame(route, outbox.total_bytes() - start, outbox)
+        outbox.total_bytes() - start
+    }
+
+    /// Like [`Self::seal_frame`], but the frame takes the route's relay, if it has one.
+    #[inline]
+    fn send_frame(&self, route: &Route<'_>, outbox: &mut Outbox, body: impl FnOnce(&mut Vec<u8>)) -> usize {
+        let bytes = self.seal_frame(route, outbox, body);
+        self.finish_frame(route, bytes, outbox)
     }
 
     #[inline(always)]

@@ -10,7 +10,6 @@ use crate::ids::{Generation, MemberId};
 use crate::metrics::Metric;
 use crate::metrics::traffic::FrameKind;
 use crate::outbox::Outbox;
-use crate::peer::message::answered::push_answered;
 use crate::peer::{Message, TRACKING_SINCE};
 use crate::sync::Mutex;
 use crate::time::Instant;
@@ -124,10 +123,7 @@ impl Link {
         let age = now.since(entry.first_sent_at);
         let message =
             Message::Tracked { number, age_ms: age.as_micros().div_ceil(1_000) as u32, body: &entry.body };
-        self.send_once(now, member, (&message, entry.kind), outbox, |out| {
-            push_answered(out, [].into_iter());
-            message.encode(out);
-        });
+        self.send_once(now, member, (&message, entry.kind), outbox);
     }
 
     /// Handles [`Message::Received`].

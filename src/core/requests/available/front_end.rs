@@ -154,7 +154,7 @@ impl FrontEnd {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn arrival<'a>(&self, op: &'a Op<'a>, waited: Duration, hops: u8) -> Arrival<'a> {
         Arrival { op, request: op.request_key(), waited, hops, fast_path: None }
     }

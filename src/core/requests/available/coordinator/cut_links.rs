@@ -4,15 +4,31 @@
 
 use super::Coordinator;
 use super::write_op::WriteOp;
-use crate::cluster::{Holders, Turn};
+use crate::cluster::{HolderInfo, Holders, Turn};
+use crate::ids::Token;
 use crate::peer::Write;
 use crate::requests::shared::targets::{Target, TargetState};
 
 impl Coordinator {
+    /// [`Self::send_writes`] for a value that needs TCP.
+    #[inline(never)]
+    pub(super) fn send_over_tcp(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        op: &mut WriteOp,
+        write: &Write<'_>,
+        holders: &[HolderInfo],
+    ) {
+        let is_cut = holders.iter().any(|holder| turn.view.member(holder.member).peer.relay.lacks_tcp());
+        let direct = is_cut.then(|| self.bypass_cut_links(turn, op, write));
+        self.send_to_holders(turn, token, op, write, direct.as_ref().map_or(holders, Holders::as_slice));
+    }
+
     /// The holders that TCP reaches. The fallback replicas among them may be cut off from the skipped replicas too, so the relay of
     /// each gets a further hint, which the write does not wait for.
     #[cold]
-    pub(super) fn bypass_cut_links(&self, turn: &mut Turn<'_>, op: &WriteOp, write: &Write<'_>) -> Holders {
+    fn bypass_cut_links(&self, turn: &mut Turn<'_>, op: &WriteOp, write: &Write<'_>) -> Holders {
         let view = turn.view;
         let holders = view.holders_over_tcp(op.partition, turn.now, turn.suspect_after);
         for &replica in view.replicas_of(op.partition) {

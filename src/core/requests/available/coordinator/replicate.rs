@@ -143,14 +143,21 @@ impl Coordinator {
         write: &Write<'_>,
         holders: &[HolderInfo],
     ) {
-        let over_tcp;
-        let mut holders = holders;
-        if write.value.is_some_and(|value| DATAGRAM_VALUE_BYTES_MAX < value.bytes.len())
-            && holders.iter().any(|holder| turn.view.member(holder.member).peer.relay.lacks_tcp())
-        {
-            over_tcp = self.bypass_cut_links(turn, op, write);
-            holders = over_tcp.as_slice();
+        if write.value.is_some_and(|value| DATAGRAM_VALUE_BYTES_MAX < value.bytes.len()) {
+            return self.send_over_tcp(turn, token, op, write, holders);
         }
+        self.send_to_holders(turn, token, op, write, holders);
+    }
+
+    #[inline(always)]
+    pub(super) fn send_to_holders(
+        &self,
+        turn: &mut Turn<'_>,
+        token: Token,
+        op: &mut WriteOp,
+        write: &Write<'_>,
+        holders: &[HolderInfo],
+    ) {
         self.add_targets(turn, op, holders);
         for target in &op.targets {
             if !self.send_commit(turn, token, op, target, write) {

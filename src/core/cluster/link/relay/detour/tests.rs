@@ -1,3 +1,5 @@
+//! The stages of one link, without frames.
+
 use super::*;
 use crate::cluster::MemberState;
 use crate::ids::MemberId;
