@@ -348,12 +348,8 @@ impl Message<'_> {
                 out.push(*index);
                 out.extend_from_slice(bytes);
             }
-            Self::Relay { to: end, is_search, frame } | Self::Relayed { from: end, is_search, frame } => {
-                out.push(if matches!(self, Self::Relay { .. }) { 100 } else { 101 });
-                push_u64(out, end.0);
-                out.push((*is_search).into());
-                out.extend_from_slice(frame);
-            }
+            Self::Relay { to, is_search, frame } => push_wrapper(out, 100, to.0, *is_search, frame),
+            Self::Relayed { from, is_search, frame } => push_wrapper(out, 101, from.0, *is_search, frame),
             Self::Ping => out.push(15),
             Self::Pong => out.push(16),
             Self::Status => out.push(68),
@@ -365,4 +361,13 @@ impl Message<'_> {
 fn push_kind(out: &mut Vec<u8>, kinds: [u8; 2], session: Option<SessionId>) {
     out.push(kinds[usize::from(session.is_some())]);
     push_session(out, session);
+}
+
+/// It is cold so that the compiler does not take the other messages for rarer, and stop inlining their copies.
+#[cold]
+fn push_wrapper(out: &mut Vec<u8>, kind: u8, end: u64, is_search: bool, frame: &[u8]) {
+    out.push(kind);
+    push_u64(out, end);
+    out.push(is_search.into());
+    out.extend_from_slice(frame);
 }
