@@ -141,3 +141,10 @@ fn a_relayed_frame_cannot_be_replayed_or_relayed_again() {
     let [passed] = &cluster.handle(2, origin, &wrapped)[..] else { panic!() };
     assert_eq!((cluster.handle(1, relay, &passed.1), cluster.count(1, Metric::PeerMalformed)), (vec![], 1));
 }
+
+#[test]
+fn strict_mode_serves_large_values_through_both_ends_of_a_cut_link() {
+    for nodes in [3, 5] {
+        assert_eq!(large_values("consistency=strict", nodes, "n0|n1"), [18, 18], "{nodes}");
+    }
+}

@@ -99,9 +99,6 @@ impl Link {
             }
             (is_copy, is_streamed)
         });
-        if needs_stream {
-            peer.relay.note_tcp_needed();
-        }
         if is_copy {
             outbox.count(Metric::ResendsAvoided);
         } else if is_streamed {

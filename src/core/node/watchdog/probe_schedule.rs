@@ -32,7 +32,10 @@ impl Watchdog {
                 .map(|index| view.member(index))
                 .filter(|it| self.reports_progress(it))
         };
-        *self.tcp_unreachable.lock() = links.unreachable().collect();
+        // A cut link has a warning of its own.
+        let passes_udp =
+            |id: &_| view.index_of(*id).is_some_and(|index| !view.member(index).peer.relay.is_on());
+        *self.tcp_unreachable.lock() = links.unreachable().filter(passes_udp).collect();
         let Some(successor) = others().next().filter(|_| self.states.condition().has_joined()) else {
             return;
         };

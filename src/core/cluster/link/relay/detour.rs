@@ -149,7 +149,7 @@ impl Detour {
         self.trial.iter_mut().for_each(|trial| trial.needs_tcp = true);
     }
 
-    /// Whether a value has needed TCP since the cut.
+    /// Whether a value has waited for TCP in vain since the cut.
     pub(super) fn needs_tcp(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.needs_tcp)
     }
