@@ -445,7 +445,7 @@ impl ClusterView {
     /// The members that currently handle a partition.
     #[must_use]
     pub fn holders(&self, partition: u16, now: Instant, suspect_after: Duration) -> Holders {
-        self.holders_among(partition, |member| self.is_available(member, now, suspect_after))
+        self.holders_among(partition, move |member| self.is_available(member, now, suspect_after))
     }
 
     /// The holders of a value that needs TCP. A member behind a cut link counts as unavailable.
@@ -482,13 +482,13 @@ impl ClusterView {
             }
         }
         if !self.is_settled() {
-            self.add_former(partition, &mut holders, &is_available);
+            self.add_former(partition, &mut holders, is_available);
         }
         holders
     }
 
     /// Former replicas stay holders during a transition. One that is already a fallback replica is not added twice.
-    fn add_former(&self, partition: u16, holders: &mut Holders, is_available: &dyn Fn(u16) -> bool) {
+    fn add_former(&self, partition: u16, holders: &mut Holders, is_available: impl Fn(u16) -> bool) {
         let oldest = self.oldest_replicas(partition);
         for held in &mut holders.list {
             held.oldest = oldest.contains(&held.member);
