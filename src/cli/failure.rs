@@ -43,8 +43,8 @@ pub(crate) enum Failure {
     NoBuildId(PathBuf),
     #[error("--nodes: {reason}")]
     NodeList { reason: String },
-    #[error("{0}; only profiles of one build can be merged, so select its nodes and pass it as --binary")]
-    MixedBuilds(String),
+    #[error("the profile lacks {left_out} of {all} nodes")]
+    NodesLeftOut { left_out: usize, all: usize },
 
     #[error(transparent)]
     Usage(#[from] clap::Error),

@@ -1,5 +1,7 @@
 //! `violet profile`: takes a CPU profile of a node or a cluster, and resolves its symbols here if the same build is at hand.
 
+mod sampling;
+
 use super::failure::Failure;
 use super::{address, home};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -8,10 +10,8 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Instant;
 use violet::admin::profile::{
-    self, CHILD_FLAG, Costs, Endpoint, FetchError, Format, HZ, Profile, Query, Raw, SECONDS, Sidecar,
-    TlsFiles,
+    self, CHILD_FLAG, Costs, Endpoint, Format, HZ, Profile, Query, Raw, SECONDS, Sidecar, TlsFiles,
 };
 use violet::server::credentials::read_token;
 use violet_cli_support::text;
@@ -45,8 +45,7 @@ pub fn command() -> Command {
             .long("system")
             .help("Has no effect: time in system calls and shared libraries is always included.")
             .action(ArgAction::SetTrue),
-        flag("format", "format", "A flame graph, folded stacks, addresses for a later --input, or a file for 'go tool pprof'.")
-            .default_value("svg")
+        flag("format", "format", "A flame graph, folded stacks, addresses for a later --input, or a file for 'go tool pprof'. [default: by the extension of --output, or svg]")
             .value_parser(Format::ALL.map(Format::name)),
         file("output", "Output file. [default: flamegraph.svg, or with the extension of --format]"),
         file("input", "Render this raw profile instead of sampling a node; - is standard input.")
@@ -69,8 +68,8 @@ pub fn command() -> Command {
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let path = |name| matches.get_one::<PathBuf>(name).map(PathBuf::as_path);
     let format = matches.get_one::<String>("format").and_then(|name| Format::named(name));
-    let format = format.expect("clap allows only the names of formats");
-    let mut costs = None;
+    let format = format.or_else(|| format_of(path("output")?)).unwrap_or(Format::Svg);
+    let (mut costs, mut left_out) = (None, None);
     let profile = match (path("input"), matches.get_one::<u64>(CHILD_FLAG)) {
         (Some(input), Some(debug_bytes)) => {
             let (answer, mut stdout) =
@@ -81,12 +80,17 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         (Some(input), None) => render(&read(input)?, format, path("binary"))?,
         (None, _) => {
             let endpoints = addresses(matches)?.into_iter().map(|node| endpoint(matches, node));
-            take(
-                &endpoints.collect::<Result<Vec<_>, _>>()?,
-                &query(matches, format),
-                path("binary"),
-                &mut costs,
-            )?
+            let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
+            let taken = sampling::take(&endpoints, &query(matches, format), path("binary"))?;
+            costs = taken.costs;
+            taken.left_out.iter().for_each(|why| eprintln!("violet: not in the profile: {why}"));
+            let failure = Failure::NodesLeftOut { left_out: taken.left_out.len(), all: endpoints.len() };
+            let Some(profile) = taken.profile else {
+                print_tables(costs.as_ref());
+                return Err(failure);
+            };
+            left_out = (!taken.left_out.is_empty()).then_some(failure);
+            profile
         }
     };
     let output =
@@ -95,18 +99,41 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if let Some(warning) = profile.warning {
         eprintln!("violet: warning: {warning}");
     }
-    let sidecar = costs.as_ref().map(Costs::sidecar).or_else(|| Sidecar::read(path("input")?));
+    // The costs of a partial profile are those of other nodes too.
+    let sidecar = costs
+        .as_ref()
+        .filter(|_| left_out.is_none())
+        .map(Costs::sidecar)
+        .or_else(|| Sidecar::read(path("input")?));
     if let Some(Err(error)) = sidecar.map(|sidecar| sidecar.write(&output)) {
         eprintln!("violet: warning: {}: {error}", Sidecar::path(&output).display());
     }
-    costs.iter().for_each(|costs| eprint!("{}By node:\n{}", costs.table(), costs.by_node()));
+    print_tables(costs.as_ref());
     println!("{}", output.display());
-    Ok(ExitCode::SUCCESS)
+    left_out.map_or(Ok(ExitCode::SUCCESS), Err)
+}
+
+fn print_tables(costs: Option<&Costs>) {
+    costs.iter().for_each(|costs| eprint!("{}By node:\n{}", costs.table(), costs.by_node()));
+}
+
+/// The format that a file's extension names.
+fn format_of(file: &Path) -> Option<Format> {
+    let name = file.file_name()?.to_str()?.to_lowercase();
+    let is_pprof = [".pb.gz", ".pprof.gz", ".prof"].iter().any(|end| name.ends_with(end));
+    if is_pprof { Some(Format::Pprof) } else { Format::named(name.rsplit_once('.')?.1) }
 }
 
 fn query(matches: &ArgMatches, format: Format) -> Query {
     let number = |name| *matches.get_one::<u64>(name).expect("the flag has a default");
-    Query { seconds: number("seconds"), hz: number("hz"), format, with_system: true, build: None }
+    Query {
+        seconds: number("seconds"),
+        hz: number("hz"),
+        format,
+        with_system: true,
+        with_time: true,
+        build: None,
+    }
 }
 
 fn parse_node(text: &str) -> Result<Node, String> {
@@ -146,72 +173,6 @@ fn endpoint(matches: &ArgMatches, (admin, host_name): Node) -> Result<Endpoint, 
     })?)
 }
 
-/// Takes a profile, preferably as raw addresses whose symbols are resolved here. A node of another build or an earlier
-/// release refuses that at once. If it is the only node and there is no `--binary`, it is asked to resolve them itself.
-fn take(
-    endpoints: &[Endpoint],
-    query: &Query,
-    binary: Option<&Path>,
-    costs: &mut Option<Costs>,
-) -> Result<Profile, Failure> {
-    let build = match binary {
-        Some(binary) => Some(profile::build_id(binary).ok_or_else(|| Failure::NoBuildId(binary.into()))?),
-        None => profile::build_id(&profile::own_program()),
-    };
-    let (is_alone, build) = (endpoints.len() == 1, build.filter(|_| query.format != Format::Raw));
-    if is_alone && build.is_none() {
-        return Ok(sample(endpoints, query, costs)?.remove(0));
-    }
-    let profiles = match sample(endpoints, &Query { format: Format::Raw, build, ..query.clone() }, costs) {
-        Err(FetchError::BadQuery { .. }) if is_alone && binary.is_none() => {
-            return Ok(sample(endpoints, query, costs)?.remove(0));
-        }
-        Err(error @ FetchError::BadQuery { .. }) if !is_alone => {
-            return Err(Failure::MixedBuilds(error.to_string()));
-        }
-        profiles => profiles?,
-    };
-    let mut raws = profiles.iter().map(|raw| Raw::parse(&String::from_utf8_lossy(&raw.body)));
-    let mut merged = raws.next().expect("there is a node")?;
-    for raw in raws {
-        let raw = raw?;
-        if raw.build_id() != merged.build_id() {
-            return Err(Failure::MixedBuilds("the nodes run different builds".into()));
-        }
-        merged.merge(&raw);
-    }
-    render(&merged, query.format, binary)
-}
-
-/// Profiles all nodes at once, between two readings of their counters. The first reading finds an unreachable node early.
-fn sample(
-    endpoints: &[Endpoint],
-    query: &Query,
-    costs: &mut Option<Costs>,
-) -> Result<Vec<Profile>, FetchError> {
-    let read_all = || {
-        endpoints.iter().map(|it| Ok((it.metrics()?, Instant::now()))).collect::<Result<Vec<_>, FetchError>>()
-    };
-    // A proxy may pass only `/profile`.
-    let before = match read_all() {
-        Err(FetchError::Refused { .. }) => Vec::new(),
-        before => before?,
-    };
-    let profiles = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            endpoints.iter().map(|endpoint| scope.spawn(|| endpoint.fetch(query))).collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().expect("a fetch does not panic"))
-            .collect::<Result<_, _>>()
-    })?;
-    let readings = before.iter().zip(read_all().unwrap_or_default());
-    for (endpoint, ((before, began), (after, ended))) in endpoints.iter().zip(readings) {
-        costs.get_or_insert_default().add(endpoint.admin(), before, &after, ended - *began);
-    }
-    Ok(profiles)
-}
-
 fn read(input: &Path) -> Result<Raw, Failure> {
     let bytes =
         text::read_bytes(input, Raw::BYTES_MAX).map_err(|error| Failure::File(input.into(), error))?;
@@ -223,4 +184,16 @@ fn render(raw: &Raw, format: Format, binary: Option<&Path>) -> Result<Profile, F
         std::fs::metadata(binary).map_err(|error| Failure::File(binary.into(), error))?;
     }
     Ok(profile::render(raw, format, Some(binary.unwrap_or(&profile::own_program())), u64::MAX)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_extension_names_the_format() {
+        let formats =
+            ["a.pprof", "b/a.pb.gz", "a.FOLDED", "a.txt", "raw"].map(|name| format_of(Path::new(name)));
+        assert_eq!(formats, [Some(Format::Pprof), Some(Format::Pprof), Some(Format::Folded), None, None]);
+    }
 }

@@ -43,10 +43,11 @@ pub use sidecar::Sidecar;
 pub use symbolizer::{CHILD_FLAG, Symbolizer, answer_node};
 
 use query::QueryError;
+use rustix::time::{ClockId, clock_gettime};
 use slot::{Permit, Slot};
 use std::io;
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use symbolizer::ChildError;
 
 /// The sampler reads the registers of Linux on x86-64 and AArch64.
@@ -123,11 +124,17 @@ impl Profiles {
 
     fn sample(&self, wanted: &Query, permit: &Permit<'_>) -> Result<Profile, SampleError> {
         let map = objects::Map::of_this_process()?;
+        let cpu_time = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+        let (began, cpu_before) = (Instant::now(), cpu_time());
         let tree = sampler::sample(wanted.hz, || permit.wait(Duration::from_secs(wanted.seconds)))?;
+        let (duration, cpu) = (began.elapsed(), cpu_time().saturating_sub(cpu_before));
         if permit.is_displaced() {
             return Err(SampleError::Displaced);
         }
-        let raw = Raw::new(&tree, map, wanted.with_system);
+        let mut raw = Raw::new(&tree, map, wanted.with_system);
+        if wanted.with_time || wanted.format != Format::Raw {
+            raw = raw.with_time(wanted.hz, duration, cpu);
+        }
         Ok(match self.symbolizer {
             Some(symbolizer) if wanted.format != Format::Raw => {
                 symbolizer.render(&raw, wanted.format, || permit.must_end())?

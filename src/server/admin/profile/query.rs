@@ -63,6 +63,8 @@ pub struct Query {
     pub format: Format,
     /// Whether to keep the samples in shared libraries and the vDSO.
     pub with_system: bool,
+    /// Whether a raw profile has its line `time`, which the readers of earlier releases refuse.
+    pub with_time: bool,
     /// A node with another build ID refuses the request before it samples.
     pub build: Option<String>,
 }
@@ -78,13 +80,20 @@ pub(in crate::admin) enum QueryError {
     System(String),
     #[error("build: this node runs build {actual}, not {wanted}")]
     Build { wanted: String, actual: String },
-    #[error("{0}: unknown parameter; allowed: seconds, hz, format, system, build")]
+    #[error("{0}: unknown parameter; allowed: seconds, hz, format, system, build, time=on")]
     Unknown(String),
 }
 
 impl Default for Query {
     fn default() -> Self {
-        Self { seconds: 10, hz: HZ_DEFAULT, format: Format::Svg, with_system: true, build: None }
+        Self {
+            seconds: 10,
+            hz: HZ_DEFAULT,
+            format: Format::Svg,
+            with_system: true,
+            with_time: false,
+            build: None,
+        }
     }
 }
 
@@ -101,6 +110,7 @@ impl Query {
                 ("system", "off") => wanted.with_system = false,
                 ("system", "on") => wanted.with_system = true,
                 ("system", text) => return Err(QueryError::System(text.to_owned())),
+                ("time", "on") => wanted.with_time = true,
                 ("build", text) => wanted.build = Some(text.to_owned()),
                 (name, _) => return Err(QueryError::Unknown(name.to_owned())),
             }
@@ -110,10 +120,11 @@ impl Query {
 
     /// The query string that [`Query::parse`] reads.
     pub(super) fn text(&self) -> String {
-        let Self { seconds, hz, format, with_system, build } = self;
+        let Self { seconds, hz, format, with_system, with_time, build } = self;
+        let time = if *with_time { "&time=on" } else { "" };
         let system = if *with_system { "on" } else { "off" };
         let build = build.as_ref().map_or(String::new(), |id| format!("&build={id}"));
-        format!("seconds={seconds}&hz={hz}&format={}&system={system}{build}", format.name())
+        format!("seconds={seconds}&hz={hz}&format={}&system={system}{build}{time}", format.name())
     }
 }
 
@@ -130,11 +141,19 @@ mod tests {
     #[test]
     fn queries_are_read_or_refused_with_what_is_allowed() {
         let parse = |query: &str| Query::parse(query).map_err(|error| error.to_string());
-        let usual = Query { seconds: 10, hz: 99, format: Format::Svg, with_system: true, build: None };
+        let usual = Query {
+            seconds: 10,
+            hz: 99,
+            format: Format::Svg,
+            with_system: true,
+            with_time: false,
+            build: None,
+        };
         assert_eq!(parse(""), Ok(usual));
-        let wanted = Query { seconds: 60, hz: 1, format: Format::Folded, with_system: false, build: None };
+        let wanted =
+            Query { seconds: 60, hz: 1, format: Format::Folded, with_system: false, ..Query::default() };
         assert_eq!(parse("seconds=60&hz=1&format=folded&system=off").as_ref(), Ok(&wanted));
-        let raw = Query { format: Format::Raw, build: Some("ab".into()), ..wanted };
+        let raw = Query { format: Format::Raw, with_time: true, build: Some("ab".into()), ..wanted };
         assert_eq!(parse(&raw.text()), Ok(raw));
         assert_eq!(parse("seconds=61"), Err("seconds: '61' is not allowed; allowed: 1 to 60".into()));
         assert_eq!(parse("hz=0"), Err("hz: '0' is not allowed; allowed: 1 to 1000".into()));

@@ -3,6 +3,7 @@
 //! ```text
 //! violet-profile 1                      the version of this text format
 //! omitted SAMPLES                       those in shared libraries, with system=off
+//! time PERIOD DURATION                  optional: a sample's CPU time and the profile's length, in nanoseconds
 //! object BUILD_ID PATH                  the first is the program; "-" is an unknown build ID
 //! thread SAMPLES NAME
 //! frame SAMPLES CALLER OBJECT OFFSET    CALLER counts thread and frame lines from 0, and OBJECT object lines
@@ -13,10 +14,13 @@ use super::stack::DEPTH_MAX;
 use super::tree::{NODES_MAX, NONE, ThreadName, Tree};
 use std::collections::HashMap;
 use std::fmt;
+use std::time::Duration;
 
 const FIRST_LINE: &str = "violet-profile 1";
 /// Fewer samples cause a warning: the 95% confidence interval of a frame with half of them is then wider than ±7 points.
 const SAMPLES_MIN: u64 = 200;
+/// The samples from which their period can be measured.
+const SAMPLES_TO_MEASURE: u64 = 20;
 /// The most ELF objects in a parsed profile. A node has fewer than ten.
 const OBJECTS_MAX: usize = 256;
 
@@ -24,9 +28,18 @@ const OBJECTS_MAX: usize = 256;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Raw {
     omitted: u64,
+    pub(super) time: Option<Time>,
     pub(super) objects: Vec<Object>,
     /// Each caller precedes its callees.
     pub(super) nodes: Vec<Node>,
+}
+
+/// What turns samples into time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Time {
+    /// The CPU time that one sample stands for.
+    pub(super) period_nanos: u64,
+    pub(super) duration_nanos: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -77,7 +90,17 @@ impl Raw {
             indexes.push(nodes.len());
             nodes.push(Node { samples: if is_omitted { 0 } else { node.samples }, place });
         }
-        Self { omitted, objects: map.objects, nodes }
+        Self { omitted, time: None, objects: map.objects, nodes }
+    }
+
+    /// Adds the time of a profile at `hz`, during which the process used this much `cpu`. If there are clearly fewer samples
+    /// than that predicts, the kernel's tick has capped the rate, and the period is the measured one.
+    pub(super) fn with_time(self, hz: u64, duration: Duration, cpu: Duration) -> Self {
+        let (samples, nominal) = (self.samples() + self.omitted, 1_000_000_000 / hz);
+        let measured = cpu.as_nanos() as u64 / samples.max(1);
+        let is_capped = SAMPLES_TO_MEASURE <= samples && nominal + nominal / 5 < measured;
+        let period_nanos = if is_capped { measured } else { nominal };
+        Self { time: Some(Time { period_nanos, duration_nanos: duration.as_nanos() as u64 }), ..self }
     }
 
     /// Reads the text that [`fmt::Display`] writes.
@@ -89,7 +112,7 @@ impl Raw {
         if lines.next() != Some(FIRST_LINE) {
             return Err(RawError::Unknown);
         }
-        let mut raw = Self { omitted: 0, objects: Vec::new(), nodes: Vec::new() };
+        let mut raw = Self { omitted: 0, time: None, objects: Vec::new(), nodes: Vec::new() };
         let mut depths = Vec::new();
         for (number, line) in (2..).zip(lines) {
             raw.parse_line(line, &mut depths).ok_or(RawError::Line(number))?;
@@ -101,6 +124,11 @@ impl Raw {
         let (samples, place, depth) = match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
             ["omitted", samples] => {
                 self.omitted = samples.parse().ok()?;
+                return Some(());
+            }
+            ["time", period, duration] => {
+                self.time =
+                    Some(Time { period_nanos: period.parse().ok()?, duration_nanos: duration.parse().ok()? });
                 return Some(());
             }
             ["object", id, path] if self.objects.len() < OBJECTS_MAX => {
@@ -124,6 +152,12 @@ impl Raw {
 
     /// Adds the samples of another process of the same build. Beyond the sampler's limits, they count for their caller.
     pub fn merge(&mut self, other: &Self) {
+        let share = other.samples() as f64 / (self.samples() + other.samples()).max(1) as f64;
+        self.time = self.time.zip(other.time).map(|(own, other)| Time {
+            period_nanos: ((1.0 - share) * own.period_nanos as f64 + share * other.period_nanos as f64)
+                .round() as u64,
+            duration_nanos: own.duration_nanos.max(other.duration_nanos),
+        });
         let mut place_of = |(index, object): (usize, &Object)| {
             let is_same = |known: &Object| (&known.build_id, &known.path) == (&object.build_id, &object.path);
             let known = if index == PROGRAM { Some(PROGRAM) } else { self.objects.iter().position(is_same) };
@@ -181,6 +215,9 @@ impl Raw {
 impl fmt::Display for Raw {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "{FIRST_LINE}\nomitted {}", self.omitted)?;
+        if let Some(Time { period_nanos, duration_nanos }) = self.time {
+            writeln!(out, "time {period_nanos} {duration_nanos}")?;
+        }
         for Object { build_id, path } in &self.objects {
             writeln!(out, "object {} {path}", build_id.as_deref().unwrap_or("-"))?;
         }
@@ -234,6 +271,19 @@ mod tests {
         "]]
         .assert_eq(&raw.to_string());
         assert_eq!(Raw::parse(&raw.to_string()), Ok(raw));
+    }
+
+    #[test]
+    fn the_period_is_measured_only_if_the_kernel_has_capped_the_rate() {
+        let timed = |hz| {
+            let mut raw = sampled(true);
+            raw.nodes[0].samples = 250 - raw.samples() as u32;
+            raw.with_time(hz, Duration::from_secs(2), Duration::from_secs(1))
+        };
+        assert_eq!([240, 1_000].map(|hz| timed(hz).time.unwrap().period_nanos), [4_166_666, 4_000_000]);
+        let mut merged = Raw::parse(&timed(50).to_string()).unwrap();
+        merged.merge(&timed(250));
+        assert_eq!(merged.time, Some(Time { period_nanos: 12_000_000, duration_nanos: 2_000_000_000 }));
     }
 
     #[test]

@@ -90,7 +90,7 @@ fn render_with(raw: &Raw, format: Format, symbols: &[Symbols]) -> Result<Profile
             .collect::<String>()
             .into()
     } else if format == Format::Pprof {
-        super::pprof_format::encode(&stacks)
+        super::pprof_format::encode(&stacks, raw.time)
     } else {
         let detail = if symbols[PROGRAM].has_inlined { "" } else { ", without inlined functions" };
         flame_graph(&stacks, format!("Violet: {} samples{detail}", raw.samples()), warning.clone())?

@@ -93,8 +93,14 @@ fn memory(growth: &Growth) -> [Option<String>; 2] {
     let owners = MemoryOwners::NAMES.into_iter().filter_map(|owner| {
         Some((owner, growth.count(&format!("violet_memory_owner_bytes{}", owner_label(owner)))?))
     });
-    let most =
-        owners.filter(|(_, bytes)| OWNER_GROWTH_BYTES_MIN <= *bytes).max_by(|a, b| a.1.total_cmp(&b.1));
+    let mut owners: Vec<(&str, f64)> = owners.collect();
+    // The growth of the resident set that no owner explains.
+    let owned = owners.iter().map(|(_, bytes)| bytes.max(0.0)).reduce(|a, b| a + b);
+    owners.extend(resident.zip(owned).map(|((_, grown), owned)| ("other", grown - owned)));
+    let most = owners
+        .into_iter()
+        .filter(|(_, bytes)| OWNER_GROWTH_BYTES_MIN <= *bytes)
+        .max_by(|a, b| a.1.total_cmp(&b.1));
     [
         resident.map(|(bytes, grown)| format!("{:.1} ({:+.1})", bytes / MIB, grown / MIB)),
         most.map(|(owner, bytes)| format!("{owner} {:+.1}", bytes / MIB)),
@@ -283,6 +289,7 @@ mod tests {
         let grown =
             |after| memory(&Growth::between(&reading([17, 9, 0]), &reading(after), Duration::from_secs(1)));
         assert_eq!(grown([26, 10, 7]).map(Option::unwrap), ["26.0 (+9.0)", "reply cache +7.0"]);
+        assert_eq!(grown([27, 11, 0])[1].as_deref(), Some("other +8.0"));
         assert_eq!(grown([16, 9, 0]), [Some("16.0 (-1.0)".to_owned()), None]);
     }
 
