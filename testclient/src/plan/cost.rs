@@ -3,6 +3,7 @@
 //!
 //! A PID is known if the plan started the server, or if a server on this host reports a PID that owns its port. Violet
 //! also reports both figures itself, which serves for other hosts. If a figure is missing for one server, its total is unknown.
+//! A restart resets a server's counters, and makes all figures unknown.
 
 use std::net::SocketAddr;
 
@@ -15,6 +16,9 @@ use violet_client::{Client, Format, Operation, overview};
 use crate::machine;
 use violet_results::result::Cost;
 
+/// The statistic that differs between two processes at one address.
+const INSTANCE: &str = "/process/instance";
+
 /// Samples the resource usage of a set of servers.
 #[derive(Debug)]
 pub struct Meter {
@@ -23,14 +27,13 @@ pub struct Meter {
     client: Client,
 }
 
-/// One sample of resource usage, summed over all servers.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+/// One sample of resource usage.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Reading {
-    processor_nanos: Option<u64>,
-    resident_bytes: Option<u64>,
-    datagrams_sent: Option<u64>,
-    bytes_sent: Option<u64>,
-    retransmissions: Option<u64>,
+    /// The CPU time and the RSS of each known PID; `None` once that process has ended.
+    processes: Option<Vec<Option<(u64, u64)>>>,
+    /// Each server's statistics; null if it has none.
+    statistics: Vec<Value>,
 }
 
 impl Meter {
@@ -47,39 +50,49 @@ impl Meter {
     /// Takes a sample.
     pub fn read(&mut self) -> Reading {
         let answers = overview::ask(&mut self.client, &self.servers);
-        let accounts: Vec<Option<Value>> =
-            answers.into_iter().map(|answer| serde_json::from_str(&answer?.stats).ok()).collect();
-        let total = |path: &str| -> Option<u64> {
-            accounts.iter().map(|account| account.as_ref()?.pointer(path)?.as_u64()).sum()
-        };
+        let parse = |stats: String| serde_json::from_str(&stats).ok();
+        let usage = |pid: &u32| process::cpu_nanos(&[*pid]).zip(process::rss_bytes(*pid));
         Reading {
-            processor_nanos: self
-                .pids
-                .as_deref()
-                .and_then(process::cpu_nanos)
-                .or_else(|| total("/process/cpu_ns")),
-            resident_bytes: self
-                .pids
-                .as_deref()
-                .and_then(resident_bytes)
-                .or_else(|| total("/process/resident_bytes")),
-            datagrams_sent: total("/counters/send_datagrams"),
-            bytes_sent: total("/counters/send_bytes"),
-            retransmissions: total("/counters/retransmissions"),
+            processes: self.pids.as_ref().map(|pids| pids.iter().map(usage).collect()),
+            statistics: answers
+                .into_iter()
+                .map(|it| it.and_then(|it| parse(it.stats)).unwrap_or_default())
+                .collect(),
         }
     }
 }
 
 impl Reading {
-    /// The usage since the sample `before`; `None` if CPU time or RSS is unknown.
+    /// The usage since the sample `before`; `None` if CPU time or RSS is unknown, or a server has restarted.
     pub fn cost_since(&self, before: &Self) -> Option<Cost> {
-        let since = |after: Option<u64>, before: Option<u64>| after?.checked_sub(before?);
+        let servers = || self.statistics.iter().zip(&before.statistics);
+        let number = |statistics: &Value, path: &str| statistics.pointer(path)?.as_u64();
+        let has_restarted = |(after, before): (&Value, &Value)| {
+            number(after, INSTANCE).zip(number(before, INSTANCE)).is_some_and(|(new, old)| new != old)
+        };
+        if servers().any(has_restarted) {
+            return None;
+        }
+        let growth = |path: &str| -> Option<u64> {
+            servers().map(|(after, before)| number(after, path)?.checked_sub(number(before, path)?)).sum()
+        };
+        let (processor_nanos, resident_bytes) = match self.processes.as_ref().zip(before.processes.as_ref()) {
+            Some((after, before)) => {
+                let cpu =
+                    after.iter().zip(before).map(|(after, before)| (*after)?.0.checked_sub((*before)?.0));
+                (cpu.sum(), after.iter().map(|usage| Some((*usage)?.1)).sum::<Option<u64>>())
+            }
+            None => {
+                let resident = self.statistics.iter().map(|it| number(it, "/process/resident_bytes"));
+                (growth("/process/cpu_ns"), resident.sum())
+            }
+        };
         Some(Cost {
-            processor_seconds: since(self.processor_nanos, before.processor_nanos)? as f64 / 1e9,
-            resident_bytes: self.resident_bytes?,
-            datagrams_sent: since(self.datagrams_sent, before.datagrams_sent),
-            bytes_sent: since(self.bytes_sent, before.bytes_sent),
-            retransmissions: since(self.retransmissions, before.retransmissions),
+            processor_seconds: processor_nanos? as f64 / 1e9,
+            resident_bytes: resident_bytes?,
+            datagrams_sent: growth("/counters/send_datagrams"),
+            bytes_sent: growth("/counters/send_bytes"),
+            retransmissions: growth("/counters/retransmissions"),
         })
     }
 }
@@ -94,11 +107,6 @@ pub fn reported_pids(client: &mut Client, servers: &[SocketAddr]) -> Option<Vec<
     servers.iter().zip(replies).map(pid).collect()
 }
 
-/// Resident memory of these processes together.
-fn resident_bytes(pids: &[u32]) -> Option<u64> {
-    pids.iter().copied().map(process::rss_bytes).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,21 +116,34 @@ mod tests {
     use violet_client::wire::{Accept, decode_request, encode_response};
     use violet_client::{Response, Status};
 
+    /// Servers on other hosts, each with its instance and the value of all its counters.
+    fn reading(servers: &[(Option<u64>, u64)]) -> Reading {
+        let statistics = servers.iter().map(|(instance, count)| {
+            serde_json::json!({
+                "process": {"instance": instance, "cpu_ns": count * 1_000_000_000, "resident_bytes": 7},
+                "counters": {"send_datagrams": count},
+            })
+        });
+        Reading { processes: None, statistics: statistics.collect() }
+    }
+
     #[test]
     fn a_cost_is_a_difference_and_what_is_unknown_stays_so() {
-        let before = Reading {
-            processor_nanos: Some(1_000_000_000),
-            resident_bytes: Some(7),
-            datagrams_sent: Some(10),
-            bytes_sent: None,
-            retransmissions: None,
-        };
-        let after = Reading { processor_nanos: Some(1_500_000_000), datagrams_sent: Some(25), ..before };
-        let cost = after.cost_since(&before).unwrap();
-        assert_eq!((cost.processor_seconds, cost.resident_bytes), (0.5, 7));
-        assert_eq!((cost.datagrams_sent, cost.bytes_sent), (Some(15), None));
-        assert_eq!(Reading::default().cost_since(&before), None);
-        assert_eq!(before.cost_since(&after), None, "a server that was started anew in between");
+        let before = reading(&[(Some(1), 10), (None, 20)]);
+        let cost = reading(&[(Some(1), 12), (None, 23)]).cost_since(&before).unwrap();
+        assert_eq!((cost.processor_seconds, cost.resident_bytes), (5.0, 14));
+        assert_eq!((cost.datagrams_sent, cost.bytes_sent), (Some(5), None));
+        assert_eq!(Reading { processes: None, statistics: vec![Value::Null; 2] }.cost_since(&before), None);
+    }
+
+    #[test]
+    fn a_restart_makes_the_cost_unknown_although_the_sums_have_grown() {
+        let before = reading(&[(Some(1), 10), (None, 20)]);
+        assert_eq!(reading(&[(Some(2), 11), (None, 90)]).cost_since(&before), None, "another instance");
+        assert_eq!(reading(&[(Some(1), 90), (None, 19)]).cost_since(&before), None, "an earlier release");
+        let local = |usage| Reading { processes: Some(vec![usage]), ..before.clone() };
+        assert!(local(Some((2, 1))).cost_since(&local(Some((1, 1)))).is_some());
+        assert_eq!(local(None).cost_since(&local(Some((1, 1)))), None, "the process has ended");
     }
 
     /// A server that answers every question with this text, or that it does not know the command.
@@ -153,10 +174,11 @@ mod tests {
         let read = |accounts: &[Option<&'static str>]| {
             let servers: Vec<SocketAddr> = accounts.iter().map(|account| server(*account)).collect();
             let reading = Meter::new(&servers, Format::Protobuf, Some(Vec::new())).unwrap().read();
-            (reading.datagrams_sent, reading.retransmissions)
+            let cost = reading.cost_since(&reading).unwrap();
+            (cost.datagrams_sent, cost.retransmissions)
         };
-        assert_eq!(read(&[Some(violet), Some(violet)]), (Some(18), Some(8)));
-        assert_eq!(read(&[Some(violet), Some(older)]), (Some(18), None));
+        assert_eq!(read(&[Some(violet), Some(violet)]), (Some(0), Some(0)));
+        assert_eq!(read(&[Some(violet), Some(older)]), (Some(0), None));
         assert_eq!(read(&[Some(violet), None]), (None, None));
     }
 
@@ -164,12 +186,13 @@ mod tests {
     fn servers_on_other_hosts_report_their_own_usage() {
         let servers = [(); 2].map(|()| server(Some(r#"{"process": {"cpu_ns": 7, "resident_bytes": 20}}"#)));
         let reading = Meter::new(&servers, Format::Protobuf, None).unwrap().read();
-        assert_eq!((reading.processor_nanos, reading.resident_bytes), (Some(14), Some(40)));
+        assert_eq!(reading.cost_since(&reading).unwrap().resident_bytes, 40);
     }
 
     #[test]
     fn memory_of_processes_can_be_read() {
-        assert!(resident_bytes(&[std::process::id()]).is_some_and(|bytes| 0 < bytes));
-        assert_eq!(resident_bytes(&[u32::MAX]), None);
+        let pids = Some(vec![std::process::id(), u32::MAX]);
+        let reading = Meter::new(&[server(None)], Format::Protobuf, pids).unwrap().read();
+        assert!(matches!(reading.processes.unwrap()[..], [Some((_, 1..)), None]));
     }
 }
