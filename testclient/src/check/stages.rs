@@ -125,7 +125,9 @@ impl Stage {
     /// Runs the stage, or only its graded part if the cluster has a grader for its format.
     fn execute(&self, cluster: &mut Cluster) -> StageResult {
         let grader = cluster.overrides.grader.filter(|year| year.format() == cluster.format);
-        grader.and_then(|year| as_graded::test(self.name, year)).unwrap_or(self.run)(cluster)
+        let outcome = grader.and_then(|year| as_graded::test(self.name, year)).unwrap_or(self.run)(cluster);
+        let trail = cluster.trail.take();
+        outcome.map_err(|finding| if 1 < cluster.servers.len() { trail.explain(finding) } else { finding })
     }
 
     /// Why this stage is not run; `None` when it is.

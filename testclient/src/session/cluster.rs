@@ -7,9 +7,10 @@
 mod exchange;
 mod finding;
 mod overrides;
+mod trail;
 mod value_text;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::settings::CheckArguments;
 use crate::values::Random;
 pub use finding::{Finding, StageResult, fail, precondition};
 pub use overrides::{Overrides, Year};
+use trail::Trail;
 pub use value_text::show;
 use violet_measure::access;
 use violet_measure::load::course_policy;
@@ -44,6 +46,8 @@ pub struct Packet {
     pub id: MessageId,
     /// The command, which says how to read a raw reply.
     pub command: u32,
+    /// The key, if it has a valid one.
+    pub key: Option<Key>,
     /// The datagram.
     pub bytes: Vec<u8>,
     /// For messages, such as "PUT of 8 bytes".
@@ -77,6 +81,8 @@ pub struct Cluster {
     pub is_admin_refused: Cell<bool>,
     /// Records requests and detects dead servers.
     pub watch: Arc<Watch>,
+    /// The requests of the running stage.
+    pub trail: RefCell<Trail>,
     /// The keys that stages may have written, each with its wire format.
     written: Vec<(Format, Key)>,
 }
@@ -103,6 +109,7 @@ impl Cluster {
             killed: Vec::new(),
             wiping: Wiping::Allowed,
             is_admin_refused: Cell::new(false),
+            trail: RefCell::default(),
             written: Vec::new(),
         }
     }
@@ -204,14 +211,18 @@ impl Cluster {
         let id = self.fresh_id();
         let mut bytes = Vec::new();
         encode_request(&Request { format: self.format, id, operation }, &mut bytes);
-        Packet { id, command: operation.command(), bytes, what: describe(&operation) }
+        let key = match operation {
+            Operation::Put { key, .. } | Operation::Get { key } | Operation::Remove { key } => Some(key),
+            _ => None,
+        };
+        Packet { id, command: operation.command(), key, bytes, what: describe(&operation) }
     }
 
     /// Wraps a hand-made protobuf payload.
     pub fn crafted(&mut self, command: u32, fields: &[raw_datagram::Field<'_>], what: &str) -> Packet {
         let id = self.fresh_id();
         let bytes = raw_datagram::envelope(id, &raw_datagram::message(fields));
-        Packet { id, command, bytes, what: what.to_owned() }
+        Packet { id, command, key: None, bytes, what: what.to_owned() }
     }
 
     /// Ends the stage if a status is a refusal by access control, which says nothing about conformance.

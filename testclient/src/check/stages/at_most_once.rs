@@ -46,6 +46,28 @@ enum Case {
     PutPutPut,
 }
 
+impl Way {
+    fn text(self) -> &'static str {
+        match self {
+            Self::SameSocket => "from the same socket",
+            Self::NewPort => "from a new port",
+            Self::OtherServer => "through another server",
+        }
+    }
+}
+
+impl Case {
+    fn text(self) -> &'static str {
+        match self {
+            Self::PutRemoveRemove => "PUT, REMOVE, retried REMOVE",
+            Self::RemoveRemove => "REMOVE, retried REMOVE",
+            Self::RemovePutRemove => "REMOVE, PUT, retried REMOVE",
+            Self::PutRemovePutRemove => "PUT 1, REMOVE, PUT 2, retried REMOVE",
+            Self::PutPutPut => "PUT 1, PUT 2, retried PUT 1",
+        }
+    }
+}
+
 const CASES: [Case; 5] = [
     Case::PutRemoveRemove,
     Case::RemoveRemove,
@@ -151,7 +173,7 @@ fn prepare(cluster: &mut Cluster, case: Case, way: Way) -> Result<Prepared, Find
     let packet = cluster.packet(repeated);
     let socket = cluster.socket()?;
     let reply = cluster.deliver(&socket, server, &packet)?;
-    cluster.insist(&format!("{case:?}, first {}", packet.what), server, &reply, status)?;
+    cluster.insist(&format!("{}: the first {}", case.text(), packet.what), server, &reply, status)?;
     if let Some(operation) = between {
         let via = cluster.any();
         cluster.expect(via, operation, Status::Success)?;
@@ -173,7 +195,7 @@ impl Prepared {
             Way::OtherServer => (&new_socket, cluster.any_but(self.server).unwrap_or(self.server)),
         };
         let reply = cluster.deliver(socket, server, &self.packet)?;
-        let story = format!("{:?}, retried {when} ({:?}): {}", self.case, self.way, self.packet.what);
+        let story = format!("{}, {when} {}: {}", self.case.text(), self.way.text(), self.packet.what);
         if let Err(Finding::Fail(text)) = cluster.insist(&story, server, &reply, self.status) {
             return fail(format!("{text}: it was executed again"));
         }

@@ -22,14 +22,14 @@ const LINGER: Duration = Duration::from_millis(100);
 const ATTEMPTS_MAX: usize = 5;
 /// The words of the note on a GET that several replicas answer.
 const FAN_OUT: &str = "servers replied, as in the fan-out GET of 2015";
-/// The requests that the `loss` stage sends, without retries.
+/// The requests of one round of the `loss` stage, which has no retries.
 const LOSS_PROBES: usize = 500;
-const LOSS_CLIENTS: usize = 8;
-/// The `loss` stage stops early after this many lost requests.
+/// The clients of each round. A lost request holds its client up, so the rounds that only a lossy server needs have more.
+const LOSS_CLIENTS: [usize; 8] = [8, 32, 32, 32, 32, 32, 32, 32];
+/// The `loss` stage stops early after this many lost requests, if they are clearly too many.
 const LOST_REQUESTS_MAX: usize = 32;
-/// Share of lost requests that is still called healthy, on loopback and elsewhere.
-const LOSS_SHARE_MAX_LOOPBACK: f64 = 0.02;
-const LOSS_SHARE_MAX: f64 = 0.1;
+/// Share of lost requests that is still called healthy.
+const LOSS_SHARE_MAX: f64 = 0.08;
 
 /// Checks that each datagram gets exactly one reply with its ID, or a GET one from each replica. A protobuf reply must have every field that proto2
 /// readers require, and a raw reply nothing after the code except a value.
@@ -140,31 +140,44 @@ fn check_form(
     Err(Box::new(bad_reply))
 }
 
+/// Whether the losses are three standard deviations from the limit, so that more requests would not change the verdict.
+fn is_loss_clear(asked: usize, lost: usize) -> bool {
+    let limit = LOSS_SHARE_MAX * asked as f64;
+    3.0 * (limit * (1.0 - LOSS_SHARE_MAX)).sqrt() < (lost as f64 - limit).abs()
+}
+
 /// Sends health checks without retries, and fails if too large a fraction goes unanswered.
 pub fn loss(cluster: &mut Cluster) -> StageResult {
     let live = cluster.live();
-    let (asked, unanswered) = (Cell::new(0), Cell::new(0));
+    let (asked, unanswered, mut surplus) = (Cell::new(0), Cell::new(0), 0);
     let (servers, format, random) = (&cluster.servers, cluster.format, &mut cluster.random);
-    let tally = watch::run_batch(
-        Some(&cluster.watch),
-        servers,
-        format,
-        &[PATIENCE],
-        LOSS_CLIENTS,
-        |_| {
-            if asked.get() == LOSS_PROBES || LOST_REQUESTS_MAX <= unanswered.get() {
-                return None;
-            }
-            asked.set(asked.get() + 1);
-            Some((Call { server: live[random.below(live.len())], ask: Ask::IsAlive }, ()))
-        },
-        |(), end| unanswered.set(unanswered.get() + usize::from(end.status().is_none())),
-    )?;
-    let (asked, lost) = (asked.get(), unanswered.get());
-    let share_max = if cluster.is_on_loopback() { LOSS_SHARE_MAX_LOOPBACK } else { LOSS_SHARE_MAX };
-    if share_max * (asked as f64) < lost as f64 {
+    let is_too_lossy = || LOSS_SHARE_MAX * (asked.get() as f64) < unanswered.get() as f64;
+    let is_clear = || is_loss_clear(asked.get(), unanswered.get());
+    for (round, clients) in (1..).zip(LOSS_CLIENTS) {
+        let tally = watch::run_batch(
+            Some(&cluster.watch),
+            servers,
+            format,
+            &[PATIENCE],
+            clients,
+            |_| {
+                let has_failed = LOST_REQUESTS_MAX <= unanswered.get() && is_too_lossy() && is_clear();
+                if asked.get() == round * LOSS_PROBES || has_failed {
+                    return None;
+                }
+                asked.set(asked.get() + 1);
+                Some((Call { server: live[random.below(live.len())], ask: Ask::IsAlive }, ()))
+            },
+            |(), end| unanswered.set(unanswered.get() + usize::from(end.status().is_none())),
+        )?;
         let counts = tally.counts();
-        let surplus = counts.foreign + counts.duplicates + counts.late + tally.surplus;
+        surplus += counts.foreign + counts.duplicates + counts.late + tally.surplus;
+        if is_clear() || cluster.watch.is_decided() {
+            break;
+        }
+    }
+    let (is_too_lossy, asked, lost) = (is_too_lossy(), asked.get(), unanswered.get());
+    if is_too_lossy {
         // Many surplus replies suggest that the missing ones did arrive, but with another request's ID.
         return fail(if lost as u64 <= 2 * surplus {
             format!(

@@ -27,6 +27,7 @@ impl Cluster {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         let mut bad_reply = None;
         let ticket = self.watch.sent(server, self.format, &packet.what, &packet.bytes);
+        self.trail.borrow_mut().push(packet.key, &packet.what, address);
         for (attempt, wait) in waits.iter().enumerate() {
             if self.stop.is_set() {
                 return Err(Finding::Undecided("interrupted".to_owned()));
@@ -117,6 +118,7 @@ impl Cluster {
     ) -> Result<Vec<Status>, Finding> {
         for &server in servers {
             self.send(socket, server, &packet.bytes, &packet.what);
+            self.trail.borrow_mut().push(packet.key, &packet.what, self.servers[server]);
         }
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         let mut statuses = Vec::new();
