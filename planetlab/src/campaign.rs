@@ -9,13 +9,15 @@ mod command;
 pub mod faults;
 mod fetch;
 mod on_host;
+mod planned_ends;
 pub mod record;
 pub mod run_memory;
 mod schedule;
+mod timeline;
 mod timetable;
 pub mod zone;
 
-pub use command::{Campaign, args, command, is_good, run, tell};
+pub use command::{Campaign, args, command, run, tell};
 pub use fetch::{command as fetch_command, run as run_fetch};
 pub use on_host::runs_script;
 pub use schedule::{command as schedule_command, run as run_schedule};

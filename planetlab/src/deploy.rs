@@ -37,7 +37,7 @@ pub fn command() -> Command {
             Arg::new("binaries")
                 .long("binaries")
                 .value_name("directory")
-                .help("Directory of the binaries [default: the output directory of --build]")
+                .help("Directory of the binaries [default: the output of --build if it exists, else this program's directory]")
                 .value_parser(value_parser!(PathBuf)),
         )
         .arg(
@@ -65,7 +65,9 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     if matches.get_flag("build") {
         build()?;
     }
-    let directory = matches.get_one::<PathBuf>("binaries").cloned().unwrap_or_else(built_dir);
+    let built = || Some(built_dir()).filter(|it| PROGRAMS_NEEDED.iter().all(|name| it.join(name).is_file()));
+    let directory =
+        matches.get_one::<PathBuf>("binaries").cloned().or_else(built).map_or_else(own_dir, Ok)?;
     let release = Release::of(&directory)?;
     let fleet = Fleet::new()?;
     let begun = Instant::now();
@@ -127,7 +129,10 @@ impl Release {
             let program = directory.join(name);
             if !program.is_file() {
                 if PROGRAMS_NEEDED.contains(&name) {
-                    bail!("{}: binary not found; build it with --build", program.display());
+                    bail!(
+                        "{}: binary not found; pass its directory as --binaries, or build it with --build",
+                        program.display()
+                    );
                 }
                 continue;
             }
@@ -218,6 +223,15 @@ impl Elf {
 /// The triple for which `--build` builds: the GNU one, because it is there wherever Rust is.
 fn triple() -> String {
     format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
+}
+
+/// The directory of this program, where an installation also has the others.
+///
+/// # Errors
+/// `/proc` is not mounted.
+pub fn own_dir() -> Result<PathBuf> {
+    let own = std::env::current_exe().context("cannot find this program; pass --binaries")?;
+    Ok(own.parent().expect("a program is in a directory").to_owned())
 }
 
 /// The output directory of `--build`. It comes from `cargo metadata`, because it depends on the workspace, the
@@ -369,7 +383,12 @@ mod tests {
         assert!(error.ends_with("violet: not a 64-bit Linux binary; build one with --build"), "{error}");
         std::fs::remove_file(one.path().join("violet")).unwrap();
         let error = format!("{:#}", Release::of(one.path()).err().unwrap());
-        assert!(error.ends_with("violet: binary not found; build it with --build"), "{error}");
+        assert!(
+            error.ends_with(
+                "violet: binary not found; pass its directory as --binaries, or build it with --build"
+            ),
+            "{error}"
+        );
     }
 
     #[test]

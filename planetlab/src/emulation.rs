@@ -1,9 +1,12 @@
 //! A reading of the emulator that the hosts run in: its network, and how many packets it has handled late.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::Value;
+use violet_link::roster::Entry;
+use violet_link::{Endpoint, Roster};
 
 use crate::faults::Applied;
 use crate::files;
@@ -16,6 +19,12 @@ pub struct Emulation {
     pub network: String,
     /// The commands that it has applied so far.
     pub applied: Vec<Applied>,
+    /// Its name for each of the inventory's hosts.
+    pub names: BTreeMap<String, String>,
+    /// Its nodes and clients.
+    pub roster: Roster,
+    /// Its control socket.
+    pub control: PathBuf,
     /// `None` if the emulator did not answer.
     counters: Option<Counters>,
 }
@@ -55,15 +64,30 @@ impl Emulation {
     fn read_in(directory: &Path, hosts: &[Host]) -> Option<Self> {
         let world: Value = files::read_json(&directory.join(violet_world::DESCRIPTION)).ok()?;
         let nodes = world["nodes"].as_array()?;
-        let mut addresses = hosts.iter().filter_map(|host| Some(host.node().ok()?.ip().to_string()));
-        addresses.find(|address| nodes.iter().any(|node| node["address"] == *address))?;
-        let ask = |command| violet_world::control::ask(Path::new(world["control"].as_str()?), command).ok();
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let named = |host: &Host| {
+            let address = host.node().ok()?.ip().to_string();
+            Some((host.name.clone(), text(&nodes.iter().find(|node| node["address"] == address)?["name"])))
+        };
+        let names =
+            Some(hosts.iter().filter_map(named).collect::<BTreeMap<_, _>>()).filter(|it| !it.is_empty())?;
+        let entry = |it: &Value| {
+            Some(Entry {
+                end: Endpoint::parse(it["name"].as_str()?)?,
+                site: text(&it["site"]),
+                area: text(&it["area"]),
+            })
+        };
+        let ends = nodes.iter().chain(world["clients"].as_array().into_iter().flatten());
+        let (roster, control) =
+            (Roster { entries: ends.filter_map(entry).collect() }, PathBuf::from(text(&world["control"])));
+        let ask = |command| violet_world::control::ask(&control, command).ok();
         let shown = ask("show").unwrap_or_default();
         let mut network = vec![world["network"].as_str().unwrap_or("no description")];
         network.extend(shown["in force"].as_array().into_iter().flatten().filter_map(Value::as_str));
         let counters = ask("stats").and_then(|stats| serde_json::from_value(stats).ok());
         let applied = Vec::deserialize(&shown["applied"]).unwrap_or_default();
-        Some(Self { network: network.join("; "), applied, counters })
+        Some(Self { network: network.join("; "), applied, names, roster, control, counters })
     }
 
     /// Whether the emulator's p99 lag exceeded its limit between two readings. A packet that it missed counts as late.

@@ -7,6 +7,7 @@
 mod describe;
 mod keeper;
 pub mod on_host;
+pub mod player;
 mod rolling;
 pub mod scratch;
 
@@ -213,7 +214,7 @@ fn stop_node(fleet: &Fleet, host: &Host, is_forced: bool) -> Result<bool, HostEr
 
 /// A script that runs `violet-testbed on-host NAME`. It avoids `exec`, because the shell may have to release a lock
 /// afterwards. Status 2 means that the deployed version does not know the command.
-fn on_host_script(host: &Host, name: &str) -> String {
+pub fn on_host_script(host: &Host, name: &str) -> String {
     format!(
         "D={}\n[ -x \"$D/current/violet-testbed\" ] || {{ echo \"nothing is deployed; run 'violet-testbed deploy'\" >&2; exit 1; }}\n\
          \"$D/current/violet-testbed\" on-host {name} \"$D\" || {{\n\

@@ -165,7 +165,11 @@ pub mod tests {
         result.result.checks =
             vec![Check { name: "p99 < 1 ms".into(), passed: Some(false), seen: "20 ms".into() }];
         let run = run_of(&result, Ending::Failed("dead host".to_owned()));
-        let probe = probe(&[&[0.0, 10.0, 90.0], &[10.0, 0.0, 90.0], &[90.0, 90.0, 0.0]]);
+        let mut probe = probe(&[&[0.0, 10.0, 90.0], &[10.0, 0.0, 90.0], &[90.0, 90.0, 0.0]]);
+        (probe.hosts[0].name, probe.hosts[1].name) = ("fra".into(), "nyc".into());
+        result
+            .servers
+            .push(crate::campaign::record::Server { name: "h2".into(), ..result.servers[0].clone() });
         let sources = Sources { probes: &[probe], runs: &[run], results: &[result], ..Sources::default() };
         let report = Report::new(sources, vec!["x is no result".to_owned()]);
         assert_eq!(

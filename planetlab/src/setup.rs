@@ -22,7 +22,8 @@ pub struct Setup {
     pub emulation: Option<String>,
     /// The hosts that answered, by name.
     pub hosts: BTreeMap<String, HostSetup>,
-    /// The hosts whose node ran at the start, and had ended or was unreachable at the end.
+    /// The hosts whose node ran at the start, and had ended or was unreachable at the end, although nothing that the testbed
+    /// knows of had ended it.
     #[serde(default)]
     pub lost: Vec<String>,
     /// Whether the emulator added noticeable delay of its own during the measurement.
@@ -34,6 +35,9 @@ pub struct Setup {
     /// What was applied through the testbed since then, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Applied>,
+    /// The entries of a run's timeline that were not applied or not undone, each with the reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub timeline_failures: Vec<String>,
     /// By how many seconds each load host's clock was ahead of the one that timed the faults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub clocks_ahead: BTreeMap<String, f64>,
@@ -106,11 +110,27 @@ impl Setup {
         // If no host answers, it is this machine that is disconnected.
         if !end.hosts.is_empty() {
             let lost = self.hosts.keys().filter(|name| self.node(name).is_some() && end.node(name).is_none());
-            self.lost = lost.cloned().collect();
+            self.lost = lost.filter(|name| !self.was_ended(name, end.emulator.as_ref())).cloned().collect();
         }
         if let Some((before, after)) = self.emulator.as_ref().zip(end.emulator.as_ref()) {
             self.is_emulator_limited = after.was_limited_since(before);
         }
+    }
+
+    /// Whether a recorded command has ended a host's node, and no later one has started it.
+    fn was_ended(&self, host: &str, emulator: Option<&Emulation>) -> bool {
+        let ends_it = |fault: &Applied| {
+            let (verb, targets) = fault.command.split_once(' ')?;
+            let names = |name: &str| targets.split(',').any(|target| target == "*" || target == name);
+            match emulator.filter(|it| it.applied.contains(fault)) {
+                // The emulator has its own names, and its `start` starts no process.
+                Some(emulator) => (verb == "crash" && names(emulator.names.get(host)?)).then_some(true),
+                None if !names(host) => None,
+                None if ["crash", "stop", "undeploy"].contains(&verb) => Some(true),
+                None => ["start", "restart"].contains(&verb).then_some(false),
+            }
+        };
+        self.faults.iter().rev().find_map(ends_it).unwrap_or(false)
     }
 
     /// Records the faults since the start. `emulator` is a reading from after the measurement.
@@ -197,6 +217,21 @@ mod tests {
         assert!(start.lost.is_empty());
         start.finish(&setup(&[("a", true), ("b", false)]), Path::new("none"));
         assert_eq!(start.lost, ["b", "c"]);
+        let applied = |(command, unix_seconds): (&str, f64)| Applied {
+            command: command.into(),
+            unix_seconds,
+            until_unix_seconds: None,
+        };
+        start.unix_seconds = 1.0;
+        start.faults = [("stop *", 2.0), ("start a,b", 3.0), ("pause b", 4.0)].map(applied).to_vec();
+        let mut end = setup(&[("idle", false)]);
+        start.finish(&end, Path::new("none"));
+        assert_eq!(start.lost, ["a", "b"], "they died after their start");
+        let emulator = end.emulator.insert(Emulation::default());
+        emulator.applied = [("crash n2", 5.0), ("start n2", 6.0)].map(applied).to_vec();
+        emulator.names.insert("b".into(), "n2".into());
+        start.finish(&end, Path::new("none"));
+        assert_eq!(start.lost, ["a"]);
     }
 
     #[test]

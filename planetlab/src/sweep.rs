@@ -80,8 +80,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         passed += usize::from(scratch::with_cluster(&fleet, members, matches, || {
             has_run = true;
             let run = part.perform(&fleet, &part.from)?;
-            campaign::tell(&part.directory, &run);
-            Ok(campaign::is_good(&run))
+            Ok(campaign::tell(&part.directory, &run))
         })?);
         if !has_run {
             let why = if interrupt::pending().is_some() { "was interrupted" } else { "did not form" };

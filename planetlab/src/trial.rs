@@ -40,7 +40,7 @@ pub fn command() -> Command {
     };
     Command::new("trial")
         .about("Run an end-to-end trial on emulated hosts with sshd: deploy, load, faults, logs, report; needs root")
-        .arg(path("binaries", "Directory with violet, violet-testclient and violet-testbed.").required(true))
+        .arg(path("binaries", "Directory with violet, violet-testclient and violet-testbed [default: this program's]."))
         .arg(path("dir", "Output directory.").default_value(".violet/testbed"))
         .arg(Arg::new("preset").long("preset").value_name("name").help("Network preset.").default_value("global25"))
         .arg(path("scenario", "Scenario file that defines the network.").conflicts_with("preset"))
@@ -78,11 +78,12 @@ impl Trial {
         let dir = matches.get_one::<PathBuf>("dir").expect("with a default");
         fs::create_dir_all(dir).with_context(|| format!("--dir {}", dir.display()))?;
         let number = |name: &str| *matches.get_one::<u32>(name).expect("with a default");
-        let binaries: PathBuf = file("binaries")?;
+        let binaries =
+            if matches.contains_id("binaries") { file("binaries")? } else { crate::deploy::own_dir()? };
         if !binaries.join("violet-testclient").is_file() {
             bail!(
-                "--binaries {}: violet-testclient not found; 'make testbed-build' builds all binaries \
-                 in target/release",
+                "--binaries {}: violet-testclient not found; install it there, or use target/release after \
+                 'make testbed-build'",
                 binaries.display()
             );
         }

@@ -218,6 +218,7 @@ fn hosts_that_fail_are_named_and_the_others_run_needs_sshd() {
     locking(&world, programs.to_str().unwrap());
     running(&world);
     crashing(&world);
+    playing_a_timeline(&world);
     restarting(&world);
     measuring(&world);
     stopping(&world);
@@ -449,6 +450,36 @@ fn measuring(world: &World) {
     let (status, said) = world.run(&[&["run", "third"], &only[..]].concat());
     assert_eq!(status, 1);
     has(&said, &["good1: the test client exited with status 2: no such plan; see "]);
+}
+
+/// A timeline's faults take effect in order, a planned crash is no loss, and no node stays paused.
+fn playing_a_timeline(world: &World) {
+    let (plan, client) = (world.at("faulty.toml"), Path::new(TESTBED).with_file_name("violet-testclient"));
+    fs::write(
+        &plan,
+        "name = 'faulty'\nstep = [{ do = 'load', keys = 10, mix = 'put:1', rates = [10], seconds = 6 }]",
+    )
+    .unwrap();
+    let run =
+        ["run", plan.to_str().unwrap(), "--program", client.to_str().unwrap(), "--only", "good1,good2,good3"];
+    let (status, said) = world.run(&[&run[..], &["--timeline", "1s isolate n2"]].concat());
+    assert_eq!(status, 2);
+    has(&said, &["link commands need the emulator"]);
+    let timeline =
+        ["0s crash good2", "0s start good2", "0s pause good2", "0s crash good3"].map(|it| ["--timeline", it]);
+    let (_, said) = world.run(&[&run[..], timeline.as_flattened()].concat());
+    let mut setups = fs::read_dir(world.at("local/setups")).unwrap().map(|it| it.unwrap().path());
+    let file = setups.find(|it| it.to_str().unwrap().ends_with("-faulty.json")).unwrap();
+    let setup: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    let commands = setup["faults"].as_array().expect(&said).iter().map(|it| it["command"].as_str().unwrap());
+    let commands: Vec<&str> = commands.filter(|it| it.ends_with("good2")).collect();
+    assert_eq!(commands, ["crash good2", "start good2", "pause good2"], "{said}");
+    assert!(setup["lost"] == serde_json::json!([]) && setup["timeline_failures"].is_null(), "{setup:#}");
+    let statuses = world.statuses();
+    assert_ne!(Status::of(statuses[1]["pid"].as_i64().unwrap() as i32).unwrap().state, 'T');
+    assert_eq!(statuses[2]["state"], "died");
+    world.good(&["restart"]);
+    fs::remove_dir_all(world.at("local/runs")).unwrap();
 }
 
 /// A sweep from all hosts at once, which is interrupted in its second size.

@@ -17,6 +17,7 @@ mod faults;
 mod file;
 mod grading;
 mod live;
+mod load_start;
 mod loads;
 mod orders;
 mod preconditions;
@@ -158,6 +159,7 @@ fn thresholds(file: &str, whole: &Plan, plan: &Plan, arguments: &RunPlanArgument
 
 fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) -> Result<bool> {
     violet_results::result_file::check_writable(&arguments.json)?;
+    violet_results::result_file::check_writable(&arguments.load_start_file)?;
     arguments.outputs.check()?;
     let home = home(arguments, plan)?;
     let given = arguments.servers.as_deref().map(crate::settings::parse_servers).transpose()?;
@@ -196,6 +198,8 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
     let wiping = if refused.is_some() { Wiping::Forbidden { keys: Some(0) } } else { wiping };
     let mut course = Course::new(plan, home, given.map(TargetServers::Given), loader, result, stop);
     course.wiping = wiping;
+    course.may_stop = &arguments.may_stop;
+    course.load_start_file = arguments.load_start_file.as_deref();
     let seed = course.result.seed;
     course.progress.line(&format!(
         "{}: {}, seed {seed}",

@@ -23,7 +23,9 @@ impl Endpoint {
         Self::CLIENT <= self.0
     }
 
-    fn parse(word: &str) -> Option<Self> {
+    /// Reads a name such as `n3` or `c1`.
+    #[must_use]
+    pub fn parse(word: &str) -> Option<Self> {
         let number = |digits: &str| {
             let is_plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
             digits.parse().ok().filter(|number| is_plain && *number < Self::CLIENT)

@@ -89,9 +89,8 @@ impl Timeline {
     /// Invalid syntax or value. The message names the offending word and the allowed values.
     pub fn parse<'a>(lines: impl IntoIterator<Item = &'a str>, roster: &Roster) -> Result<Self, Error> {
         let event = |line: &str| {
-            let line = line.trim();
-            let (at, command) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-            Ok((units::time(at)?, Control::parse(command, roster)?))
+            let (at, command) = Self::split(line)?;
+            Ok((at, Control::parse(command, roster)?))
         };
         let read = |(place, line)| {
             event(line).map_err(|error: Error| error.at(format_args!("timeline, entry {}", place + 1)))
@@ -101,6 +100,16 @@ impl Timeline {
         // The sort is stable, so simultaneous events keep their order in the file.
         events.sort_by_key(|(at, _)| *at);
         Ok(Self { events, done: 0 })
+    }
+
+    /// Splits an entry into its time and its command.
+    ///
+    /// # Errors
+    /// The time is invalid.
+    pub fn split(line: &str) -> Result<(Duration, &str), Error> {
+        let line = line.trim();
+        let (at, command) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        Ok((units::time(at)?, command.trim()))
     }
 
     /// When the next event is due.

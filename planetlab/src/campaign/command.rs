@@ -14,7 +14,8 @@ use violet_cli_support::text;
 
 use super::on_host::{self, Order, RunOutput};
 use super::record::{Ending, From, LAYOUT, Run, Server};
-use super::{agents, run_memory, zone};
+use super::timeline::{self, Timeline};
+use super::{agents, planned_ends, run_memory, zone};
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, HostError, interrupt, print_failures};
 use crate::report::overview;
@@ -31,6 +32,7 @@ pub fn command() -> Command {
     Command::new("run")
         .about("Run a test plan from remote hosts against the inventory's nodes, and download the results")
         .args(args())
+        .arg(timeline::arg())
 }
 
 /// The arguments that `run`, `schedule` and `sweep` share.
@@ -99,6 +101,7 @@ pub struct Campaign {
     sweep: Option<u64>,
     /// Set if the hosts generate load together.
     agent_port: Option<u16>,
+    timeline: Option<Timeline>,
 }
 
 impl Campaign {
@@ -125,7 +128,23 @@ impl Campaign {
             sweep: None,
             agent_port: matches.get_one("agent-port").copied().filter(|_| matches.get_flag("together")),
             inventory,
+            timeline: None,
         })
+    }
+
+    /// Adds the faults of `--timeline`. If there are any, a signal lets the run undo them before the process ends.
+    ///
+    /// # Errors
+    /// An entry is invalid, or cannot work on these hosts.
+    pub fn with_timeline(self, matches: &ArgMatches) -> Result<Self> {
+        let timeline = Timeline::from_matches(matches, &self.inventory, self.limit)?;
+        if let Some(timeline) = &timeline {
+            if self.agent_port.is_none() && 1 < self.from.len() {
+                timeline.check_repeatable()?;
+            }
+            interrupt::defer();
+        }
+        Ok(Self { timeline, ..self })
     }
 
     /// A copy for one step of the sweep that began at `started`. It targets the first `hosts` nodes, and uses
@@ -157,8 +176,8 @@ impl Campaign {
         for (turn, host) in turns.iter().enumerate() {
             run.from[turn].ending = match (&in_progress, self.agent_port) {
                 (Some(other), _) => Ending::not_started(other),
-                (None, Some(port)) => self.perform_together(fleet, &hosts, port, &mut run)?,
-                (None, None) => self.perform_from(fleet, host, &order)?,
+                (None, Some(port)) => self.perform_together(fleet, &hosts, port, &mut run, &mut setup)?,
+                (None, None) => self.perform_from(fleet, host, &order, &mut setup)?,
             };
             if run.from[turn].ending == Ending::Open {
                 in_progress = Some(format!("the run from {} may still be in progress", host.name));
@@ -167,6 +186,7 @@ impl Campaign {
         run.save(&self.directory)?;
         let end = Setup::gather(fleet, &self.inventory, self.at_once);
         setup.finish(&end, &self.directory);
+        planned_ends::excuse(&mut setup, &run, &self.directory);
         setup.add_clocks(fleet, turns);
         setup.save(&self.directory, Subject::Run(&run.id))?;
         memory::fetch(fleet, &end.reached(&self.inventory), self.at_once, &self.directory)?;
@@ -198,7 +218,14 @@ impl Campaign {
 
     /// Runs the plan from the first of `hosts`, with an agent on each. Fewer agents would be another experiment, so all
     /// must start.
-    fn perform_together(&self, fleet: &Fleet, hosts: &[&Host], port: u16, run: &mut Run) -> Result<Ending> {
+    fn perform_together(
+        &self,
+        fleet: &Fleet,
+        hosts: &[&Host],
+        port: u16,
+        run: &mut Run,
+        setup: &mut Setup,
+    ) -> Result<Ending> {
         let mut order = Order { token: files::new_secret()?, ..self.order(&run.id) };
         let starts = fleet.on_all(hosts, hosts.len(), |host| agents::start(fleet, host, &order, port));
         let addresses: Result<Vec<_>, _> = starts
@@ -210,7 +237,7 @@ impl Campaign {
                 let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
                 order.words.extend(["--token-file", "-", "--agents", &list.join(",")].map(str::to_owned));
                 run.agents = hosts.iter().map(|host| host.name.clone()).zip(addresses).collect();
-                run.save(&self.directory).and_then(|()| self.perform_from(fleet, hosts[0], &order))
+                run.save(&self.directory).and_then(|()| self.perform_from(fleet, hosts[0], &order, setup))
             }
             Err(reason) => Ok(Ending::not_started(reason)),
         };
@@ -219,10 +246,15 @@ impl Campaign {
     }
 
     /// Runs the plan from one host and returns the outcome. `Ending::Open` means that contact with the host was lost.
-    fn perform_from(&self, fleet: &Fleet, host: &Host, order: &Order) -> Result<Ending> {
+    fn perform_from(&self, fleet: &Fleet, host: &Host, order: &Order, setup: &mut Setup) -> Result<Ending> {
         if interrupt::pending().is_some() {
             return Ok(Ending::not_started("interrupted"));
         }
+        let director =
+            match self.timeline.as_ref().map(|it| it.prepare(fleet, &self.inventory, host)).transpose() {
+                Ok(director) => director,
+                Err(error) => return Ok(Ending::not_started(format!("--timeline: {error:#}"))),
+            };
         match on_host::start(fleet, host, order) {
             Ok(()) => {}
             // It is not known whether the run has begun.
@@ -230,9 +262,12 @@ impl Campaign {
             Err(error) => return Ok(Ending::not_started(error)),
         }
         let tell = |line: &str| eprintln!("{}: {line}", host.name);
-        let run_output =
-            on_host::wait(fleet, host, &order.id, tell).and_then(|()| on_host::fetch(fleet, host, &order.id));
-        match run_output {
+        let wait = || on_host::wait(fleet, host, &order.id, tell);
+        let waited = match director {
+            Some(director) => director.play_during(&order.id, setup, wait),
+            None => wait(),
+        };
+        match waited.and_then(|()| on_host::fetch(fleet, host, &order.id)) {
             Ok(Some(run_output)) => Ok(keep(&self.directory, &order.id, &host.name, &run_output)?),
             Ok(None) => Ok(Ending::Failed("the run's directory no longer exists on the host".to_owned())),
             Err(error) => Ok(lost(host, &error)),
@@ -276,11 +311,17 @@ impl Campaign {
         let plan = if self.plan_text.is_some() { format!("runs/{id}/plan.toml") } else { self.plan.clone() };
         let words =
             ["run", &plan, "--servers", &servers.join(","), "--json", &format!("runs/{id}/result.json")];
+        let of_timeline = self.timeline.iter().flat_map(|it| it.test_client_flags(id, &self.servers));
         Order {
             id: id.to_owned(),
             plan_text: self.plan_text.clone().unwrap_or_default(),
             token: String::new(),
-            words: words.map(str::to_owned).into_iter().chain(self.words.clone()).collect(),
+            words: words
+                .map(str::to_owned)
+                .into_iter()
+                .chain(self.words.clone())
+                .chain(of_timeline)
+                .collect(),
             program: self.program.clone(),
             limit: self.limit,
         }
@@ -292,15 +333,16 @@ impl Campaign {
 /// # Errors
 /// An option is invalid, or a local operation fails.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
-    let campaign = Campaign::from_matches(matches)?;
+    let campaign = Campaign::from_matches(matches)?.with_timeline(matches)?;
     let fleet = Fleet::new()?;
     let run = campaign.perform(&fleet, &campaign.from)?;
-    tell(&campaign.directory, &run);
-    Ok(ExitCode::from(u8::from(!(is_good(&run) && campaign.is_whole))))
+    let has_passed = tell(&campaign.directory, &run) && campaign.is_whole;
+    Ok(ExitCode::from(interrupt::pending().unwrap_or(u8::from(!has_passed))))
 }
 
-/// Prints how a run went, failures on stderr.
-pub fn tell(directory: &Path, run: &Run) {
+/// Prints how a run went, failures on stderr. Returns whether it ran everywhere and its verdict is no failure.
+#[must_use]
+pub fn tell(directory: &Path, run: &Run) -> bool {
     for from in &run.from {
         match &from.ending {
             Ending::Failed(reason) => eprintln!("{}: {reason}", from.name),
@@ -325,13 +367,9 @@ pub fn tell(directory: &Path, run: &Run) {
             }
         }
     }
-    overview::print(directory, run);
+    let has_passed = overview::print(directory, run);
     println!("Saved to {}", run.folder(directory).display());
-}
-
-/// Whether the test client exited with status 0 on every host.
-pub fn is_good(run: &Run) -> bool {
-    run.from.iter().all(|from| from.ending == Ending::Ended(0))
+    has_passed && run.from.iter().all(|from| from.ending == Ending::Ended(0))
 }
 
 /// Saves a host's downloaded output and result in the run's folder, and returns its outcome.

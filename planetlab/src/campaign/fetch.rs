@@ -9,9 +9,9 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::command::{is_good, keep, tell};
-use super::on_host;
+use super::command::{keep, tell};
 use super::record::{Ending, Run};
+use super::{on_host, planned_ends};
 use crate::emulation::Emulation;
 use crate::inventory::{self, Host, Inventory};
 use crate::remote::{Fleet, owner, print_failures};
@@ -69,8 +69,11 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         }
         fetch(&fleet, &inventory, &directory, &mut run)?;
         run.save(&directory)?;
-        tell(&directory, &run);
-        all_good &= is_good(&run);
+        if let Some(mut setup) = Setup::load(&directory, Subject::Run(&run.id))? {
+            planned_ends::excuse(&mut setup, &run, &directory);
+            setup.save(&directory, Subject::Run(&run.id))?;
+        }
+        all_good &= tell(&directory, &run);
     }
     Ok(ExitCode::from(u8::from(!all_good)))
 }

@@ -189,6 +189,24 @@ pub fn wait(fleet: &Fleet, host: &Host, id: &str, tell: impl Fn(&str)) -> Result
     }
 }
 
+/// The file in a run's folder to which the test client writes when its first measured load began.
+pub const LOAD_START_FILE: &str = "load-start";
+
+/// Waits up to [`WATCH_INTERRUPTIBLE_SECONDS`] for a run's first measured load. Returns its start by the host's clock.
+///
+/// # Errors
+/// SSH or the script failed.
+pub fn load_start(fleet: &Fleet, host: &Host, id: &str) -> Result<Option<f64>, HostError> {
+    let script = format!(
+        "cd {}/runs/{} || exit 1\nn=0\nwhile [ $n -lt {} ] && [ ! -s {LOAD_START_FILE} ]; do\n\
+         sleep 0.05 2>/dev/null || {{ sleep 1; n=$((n+19)); }}; n=$((n+1))\ndone\ncat {LOAD_START_FILE} 2>/dev/null\nexit 0",
+        quoted(&host.dir),
+        quoted(id),
+        20 * WATCH_INTERRUPTIBLE_SECONDS
+    );
+    Ok(fleet.run(host, &script, &[], SHORT_DEADLINE)?.text().parse().ok().filter(|it: &f64| it.is_finite()))
+}
+
 /// Stops a run and records `why` on the host. Returns whether the run was in progress.
 ///
 /// # Errors

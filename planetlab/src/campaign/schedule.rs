@@ -12,21 +12,22 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::command::{Campaign, args, is_good, tell};
+use super::command::{Campaign, args, tell};
 use super::timetable::{self, Entry, HOURS_MAX, Hours};
-use super::zone;
-use crate::remote::Fleet;
+use super::{timeline, zone};
+use crate::remote::{Fleet, interrupt};
 
 /// A run is skipped if its start is overdue by more than this.
 const LATE_MAX: Duration = Duration::from_secs(300);
-/// The interval between wall clock checks while waiting, so that a system suspend is noticed.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// The interval between wall clock checks while waiting, so that a system suspend or a signal is noticed.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Defines the `schedule` subcommand.
 pub fn command() -> Command {
     Command::new("schedule")
         .about("Run a plan at given times of day, in UTC or each site's time zone, for --hours")
         .args(args())
+        .arg(timeline::arg())
         .arg(
             Arg::new("at")
                 .long("at")
@@ -70,7 +71,7 @@ pub fn command() -> Command {
 /// # Errors
 /// An option is invalid, or a local operation fails.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
-    let campaign = Campaign::from_matches(matches)?;
+    let campaign = Campaign::from_matches(matches)?.with_timeline(matches)?;
     let when = hours(matches)?;
     let known = zones(&campaign, matches.get_flag("local"))?;
     let is_local = matches.get_flag("local");
@@ -86,15 +87,18 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut all_good = true;
-    for entry in &entries {
+    for entry in entries.iter().take_while(|_| interrupt::pending().is_none()) {
         all_good &= perform(&campaign, entry)?;
     }
-    Ok(ExitCode::from(u8::from(!all_good)))
+    Ok(ExitCode::from(interrupt::pending().unwrap_or(u8::from(!all_good))))
 }
 
 /// Waits for the entry's start time and runs the plan. Returns whether it succeeded.
 fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool> {
     loop {
+        if interrupt::pending().is_some() {
+            return Ok(false);
+        }
         let left = entry.at.duration_since(Timestamp::now());
         if left.is_negative() || left.is_zero() {
             break;
@@ -109,8 +113,7 @@ fn perform(campaign: &Campaign, entry: &Entry) -> Result<bool> {
     let fleet = Fleet::new()?;
     let hosts: Vec<usize> = entry.hosts.iter().map(|host| campaign.from[*host]).collect();
     let run = campaign.perform(&fleet, &hosts)?;
-    tell(&campaign.directory, &run);
-    Ok(is_good(&run) && campaign.is_whole)
+    Ok(tell(&campaign.directory, &run) && campaign.is_whole)
 }
 
 fn hours(matches: &ArgMatches) -> Result<Hours> {

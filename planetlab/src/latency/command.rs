@@ -102,6 +102,9 @@ struct Survey<'a> {
     written: Vec<Vec<u8>>,
 }
 
+/// The calls of a small operation before its warm ones. A client's first few writes are slow.
+const SMALL_WARM_UP: usize = 6;
+
 impl<'a> Survey<'a> {
     fn all(&mut self, samples: usize) {
         let prefix = format!("latency:{:x}:", self.measurement.started_unix_seconds);
@@ -111,7 +114,10 @@ impl<'a> Survey<'a> {
             warm_up: 1,
             samples,
         };
-        self.time("small operations", |host| round(host, &SMALL, samples));
+        self.time("small operations", |host| Round {
+            warm_up: SMALL_WARM_UP,
+            ..round(host, &SMALL, samples)
+        });
         let Some(host) = self.working_host() else { return };
         self.time("batches and large values", |host| round(host, &BULKY, samples.div_ceil(4)));
         let prefix = format!("{prefix}s");

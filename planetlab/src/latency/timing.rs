@@ -23,7 +23,7 @@ pub struct Round {
     pub prefix: String,
     /// The operations.
     pub operations: Vec<Operation>,
-    /// The number of initial cold calls per operation, in which the library fetches the placement.
+    /// The number of initial calls per operation, in which the library fetches the placement. The first is reported as cold.
     pub warm_up: usize,
     /// The number of warm calls per operation.
     pub samples: usize,
@@ -105,6 +105,7 @@ impl Caller<'_> {
         for (call, is_cold) in self.round.calls(operation) {
             let keys = self.round.keys(operation, call);
             match self.call(operation, &keys) {
+                Ok(_) if (1..self.round.warm_up).contains(&call) => {}
                 Ok(latency) => {
                     let replica_sets: Vec<_> = keys.iter().map(|key| self.placement.replicas(key)).collect();
                     let samples = if is_cold { &mut series.cold } else { &mut series.samples };

@@ -44,6 +44,11 @@ impl Paths {
         self.node.join("node.pid")
     }
 
+    /// How the node was last started.
+    pub fn launch(&self) -> PathBuf {
+        self.node.join("launch.json")
+    }
+
     /// The node's log file.
     pub fn log(&self) -> PathBuf {
         self.node.join("node.log")

@@ -4,6 +4,7 @@
 //! and start time, and never killed by name.
 
 use super::keeper::{Paths, PidFile, Process, keep, write_private};
+use super::player;
 use crate::memory;
 use crate::when::now_precisely;
 use anyhow::{Context, Result, bail};
@@ -25,7 +26,7 @@ const READY_TIME_MAX: Duration = Duration::from_secs(15);
 /// The grace period between SIGTERM and SIGKILL when a node is stopped.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for an exit after SIGKILL.
-const KILL_TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const KILL_TIME_MAX: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for a node to become ready or to exit.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// How much of a log's end is read for the last error.
@@ -51,6 +52,14 @@ pub struct StartRequest {
     pub settings: Vec<(String, String)>,
     /// The user who starts it.
     pub owner: String,
+}
+
+/// The command line of a node's keeper.
+#[derive(Serialize, Deserialize)]
+struct Launch {
+    owner: String,
+    listen: SocketAddr,
+    arguments: Vec<String>,
 }
 
 /// The result of starting a node.
@@ -95,8 +104,8 @@ pub struct Status {
 }
 
 /// The `last_error` of a node that exited cleanly, or was killed with its supervisor, without a `stop`.
-const TERMINATED_EXTERNALLY: &str = "terminated, but not by 'stop'; check the host's logind.conf for KillUserProcesses=yes, which kills \
- nodes at logout";
+const TERMINATED_EXTERNALLY: &str = "terminated, but not by 'stop'; if no plan or client sent SHUTDOWN, check the host's logind.conf for \
+ KillUserProcesses=yes, which kills nodes at logout";
 
 /// Defines the hidden `on-host` subcommand.
 #[must_use]
@@ -112,6 +121,9 @@ pub fn command() -> Command {
         .subcommand(Command::new("status").arg(dir()))
         .subcommand(Command::new("setup").arg(dir()))
         .subcommand(Command::new("memory").arg(dir()))
+        .subcommands(
+            ["timeline-begin", "timeline-play", "timeline-end"].map(|name| Command::new(name).arg(dir())),
+        )
         .subcommand(
             Command::new("keep")
                 .arg(dir())
@@ -136,6 +148,9 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         "status" => status(&dir).and_then(|status| print(&status)),
         "setup" => super::describe::host(&dir).and_then(|setup| print(&setup)),
         "memory" => print(&memory::summary(&Paths::of(&dir).node)),
+        "timeline-begin" => player::begin(&dir),
+        "timeline-play" => player::play(&dir),
+        "timeline-end" => player::end(&dir).and_then(|account| print(&account)),
         _ => {
             let text =
                 |name: &str| matches.get_one::<String>(name).expect("the argument is required").as_str();
@@ -176,21 +191,34 @@ fn start(dir: &Path, is_restart: bool) -> Result<Started> {
     if is_restart {
         stop(dir)?;
     }
+    let launch =
+        Launch { arguments: arguments(&paths, &request), owner: request.owner, listen: request.listen };
+    write_private(&paths.launch(), &serde_json::to_vec(&launch)?)?;
+    start_keeper(dir, &launch)
+}
+
+/// Starts the node as the last `start` did.
+pub(super) fn start_again(dir: &Path) -> Result<Started> {
+    start_keeper(dir, &crate::files::read_json(&Paths::of(dir).launch())?)
+}
+
+fn start_keeper(dir: &Path, launch: &Launch) -> Result<Started> {
+    let paths = Paths::of(dir);
     let log = std::fs::OpenOptions::new().append(true).create(true).open(paths.log());
     let before = log.and_then(|file| file.metadata()).with_context(|| paths.log().display().to_string())?;
     let own = std::env::current_exe()?;
     let mut keeper = std::process::Command::new(own)
         .args(["on-host", "keep"])
         .arg(dir)
-        .args([&request.owner, &request.listen.to_string()])
+        .args([&launch.owner, &launch.listen.to_string()])
         .arg("--")
-        .args(arguments(&paths, &request))
+        .args(&launch.arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .context("supervisor")?;
-    let port = request.listen.port();
+    let port = launch.listen.port();
     let notice = violet_cli_support::ports::notice(&(port..=port));
     await_ready(&paths, before.len(), &mut keeper).map(|started| Started { notice, ..started })
 }
@@ -291,7 +319,7 @@ fn stop(dir: &Path) -> Result<bool> {
     Ok(was_there)
 }
 
-fn await_end(file: &PidFile, patience: Duration) {
+pub(super) fn await_end(file: &PidFile, patience: Duration) {
     let begun = Instant::now();
     while !file.alive().is_empty() && begun.elapsed() < patience {
         std::thread::sleep(WATCH_INTERVAL);

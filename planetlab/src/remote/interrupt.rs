@@ -1,4 +1,4 @@
-//! Cleans up after SIGINT, SIGTERM and SIGHUP.
+//! Cleans up after SIGINT, SIGQUIT, SIGTERM and SIGHUP.
 //!
 //! SSH master connections run in their own sessions and would outlive this process until their idle timeout, and
 //! temporary directories would stay forever. So a thread waits for a signal, closes the masters, removes the
@@ -6,7 +6,7 @@
 //!
 //! A command that must also clean up on the hosts calls [`defer`], and then polls [`pending`].
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::flag;
 use signal_hook::iterator::Signals;
 use std::io;
@@ -114,7 +114,7 @@ pub fn park_if_terminating(may_be_signal: bool) {
 }
 
 fn watch() -> io::Result<()> {
-    let caught = heeded(&[SIGINT, SIGTERM, SIGHUP]);
+    let caught = heeded(&[SIGINT, SIGQUIT, SIGTERM, SIGHUP]);
     for signal in &caught {
         flag::register(*signal, Arc::clone(&IS_ENDING))?;
     }

@@ -14,12 +14,15 @@ use crate::setup::Setup;
 /// A request that is sent this long before a fault may still be in flight when it begins.
 const IN_FLIGHT_SECONDS: f64 = 1.0;
 
+/// Commands that are at most this far apart were meant to coincide.
+const TOGETHER_SECONDS: f64 = 0.5;
+
 /// The headings of [`periods`].
 pub const HEAD: [&str; 9] =
     ["period", "seconds", "requests", "offered", "goodput", "timed out", "wrong", "p50", "p99"];
 /// How to read [`periods`].
 pub const ABOUT: &str = "The table counts a request where it was first sent, if the result records that, and the chart where it \
-                         ended. Its seconds count from the start of the load. The period of the faults includes the requests \
+                         ended. All seconds count from the start of the first load. A fault's period includes the requests \
                          in flight at its start. p50 is that of the median second, and p99 that of the worst.";
 
 /// The faults during the result of a load host: as events on its timeline, and as commands.
@@ -49,34 +52,70 @@ pub fn during(result: &RunResult, setup: &Setup, host: &str) -> (Vec<Event>, Vec
         Event { at_seconds: from, for_seconds: until.min(length) - from, kind, servers: Vec::new(), outcome }
     };
     let drawn = faults.iter().filter(|later| !faults.iter().any(|earlier| undoes(later, earlier)));
-    (drawn.map(event).collect(), faults.iter().map(|fault| fault.command.clone()).collect())
+    (drawn.map(event).collect(), commands(&faults))
+}
+
+/// The commands in order. Those that were meant to coincide are sorted, so that repeats of an experiment agree.
+fn commands(faults: &[&Applied]) -> Vec<String> {
+    let sorted = |together: &[&Applied]| {
+        let mut commands: Vec<String> = together.iter().map(|fault| fault.command.clone()).collect();
+        commands.sort();
+        commands
+    };
+    faults.chunk_by(|a, b| b.unix_seconds - a.unix_seconds < TOGETHER_SECONDS).flat_map(sorted).collect()
 }
 
 /// The rows of each load that a fault has reached.
 pub fn periods(measured: &Measured) -> Vec<Vec<Cell>> {
-    measured
-        .result
-        .measured_phases()
-        .flat_map(|load| periods_of(load, &measured.faults).unwrap_or_default())
-        .collect()
+    let origin = measured.first_load_seconds();
+    measured.result.measured_phases().flat_map(|load| periods_of(load, origin, &measured.faults)).collect()
 }
 
-fn periods_of(load: &Phase, faults: &[Event]) -> Option<Vec<Vec<Cell>>> {
-    let spans = faults
-        .iter()
-        .map(|it| (it.at_seconds - load.at_seconds, it.at_seconds + it.for_seconds - load.at_seconds));
-    let spans = spans.filter(|(from, until)| *from < load.window_seconds && 0.0 <= *until);
-    let (from, until) = spans.reduce(|all, one| (all.0.min(one.0), all.1.max(one.1)))?;
-    let (begin, end) = ((from - IN_FLIGHT_SECONDS).floor() as u64, until.ceil() as u64);
-    let last = load.window_seconds.round() as u64;
+/// The seconds of a load that each fault has reached, with its name. Faults that overlap share a period.
+fn faulty_seconds(load: &Phase, faults: &[Event]) -> Vec<(Range<u64>, String)> {
+    let mut faults: Vec<&Event> = faults.iter().collect();
+    faults.sort_by(|a, b| a.at_seconds.total_cmp(&b.at_seconds));
+    let (mut all, mut ended) = (Vec::<(Range<u64>, String)>::new(), f64::NEG_INFINITY);
+    for fault in faults {
+        let from = fault.at_seconds - load.at_seconds;
+        let until = from + fault.for_seconds;
+        if load.window_seconds <= from || until < 0.0 {
+            continue;
+        }
+        let begin = (from - IN_FLIGHT_SECONDS).floor() as u64;
+        let end = (until.ceil() as u64).min(load.window_seconds.round() as u64);
+        match all.last_mut() {
+            Some((span, name)) if from < ended || end <= span.end => {
+                span.end = span.end.max(end);
+                *name += &format!(" and {}", fault.kind);
+            }
+            last => {
+                let begin = last.map_or(begin, |(span, _)| begin.max(span.end));
+                all.push((begin..end, fault.kind.clone()));
+            }
+        }
+        ended = ended.max(until);
+    }
+    all
+}
+
+/// `origin` is the second of the run from which the rows count.
+fn periods_of(load: &Phase, origin: f64, faults: &[Event]) -> Vec<Vec<Cell>> {
+    let faulty = faulty_seconds(load, faults);
+    let Some((first, _)) = faulty.first() else { return Vec::new() };
     // The first second is the warm-up.
-    let periods = [("before", 1..begin), ("during", begin..end.min(last)), ("after", end..last)];
+    let mut periods = vec![("before".to_owned(), 1..first.start)];
+    for (index, (span, name)) in faulty.iter().enumerate() {
+        let next = faulty.get(index + 1).map_or(load.window_seconds.round() as u64, |(next, _)| next.start);
+        periods.extend([(format!("during {name}"), span.clone()), (format!("after {name}"), span.end..next)]);
+    }
     let seconds = if load.seconds_by_start.is_empty() { &load.seconds } else { &load.seconds_by_start };
-    let row = |(name, span)| period(seconds, &format!("{}, {name}", load.name), span);
-    Some(periods.into_iter().filter_map(row).collect())
+    let offset = (load.at_seconds - origin).round() as u64;
+    let row = |(name, span)| period(seconds, &format!("{}, {name}", load.name), span, offset);
+    periods.into_iter().filter_map(row).collect()
 }
 
-fn period(all: &[Second], name: &str, span: Range<u64>) -> Option<Vec<Cell>> {
+fn period(all: &[Second], name: &str, span: Range<u64>, offset: u64) -> Option<Vec<Cell>> {
     let seconds: Vec<&Second> = all.iter().filter(|second| span.contains(&second.at)).collect();
     let p99 = seconds.iter().map(|second| second.p99_ms).reduce(f64::max)?;
     // A second in which no request ended has no latency.
@@ -86,7 +125,7 @@ fn period(all: &[Second], name: &str, span: Range<u64>) -> Option<Vec<Cell>> {
     let wrong = sum(|second| second.wrong);
     Some(vec![
         Cell::text(name),
-        Cell::text(format!("{} to {}", span.start, span.end)),
+        Cell::text(format!("{} to {}", offset + span.start, offset + span.end)),
         Cell::text(words::count(sum(|second| second.offered))),
         rate(sum(|second| second.offered)),
         rate(sum(|second| second.good)),
@@ -148,11 +187,33 @@ mod tests {
     fn a_fault_divides_its_load_into_three_periods_by_send_time() {
         let table = tables::Table { rows: periods(&faulted()), ..Default::default() };
         let expected = [
-            ["mix, before", "1 to 2", "50", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
-            ["mix, during", "2 to 4", "100", "50.0 /s", "30.0 /s", "40", "0", "900 ms", "900 ms"],
-            ["mix, after", "4 to 6", "100", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
+            ["mix, before", "21 to 22", "50", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
+            ["mix, during <cut>", "22 to 24", "100", "50.0 /s", "30.0 /s", "40", "0", "900 ms", "900 ms"],
+            ["mix, after <cut>", "24 to 26", "100", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
         ];
         assert_eq!(table.texts(), expected);
+    }
+
+    #[test]
+    fn only_faults_that_overlap_share_a_period() {
+        let load = Phase { at_seconds: 100.0, window_seconds: 60.0, ..fake::phase(1.0, 1, 0) };
+        let fault = |(kind, at_seconds, for_seconds): (&str, f64, f64)| Event {
+            at_seconds,
+            for_seconds,
+            kind: kind.to_owned(),
+            servers: Vec::new(),
+            outcome: String::new(),
+        };
+        let faults = [
+            ("old", 90.0, 5.0),
+            ("a", 110.0, 10.0),
+            ("b", 112.0, 1.0),
+            ("c", 120.0, 5.0),
+            ("d", 150.5, 99.0),
+        ];
+        let expected =
+            [(9..20, "a and b"), (20..25, "c"), (49..60, "d")].map(|(span, name)| (span, name.to_owned()));
+        assert_eq!(faulty_seconds(&load, &faults.map(fault)), expected);
     }
 
     #[test]

@@ -79,13 +79,22 @@ pub fn section(traces: &Traces, results: &[Measured]) -> Option<Charted> {
     Some(Charted { table, chart: memory_charts(&curves, &results.iter().map(span).collect::<Vec<_>>()) })
 }
 
-/// The owner that rose furthest above its first sample.
+/// The owner that rose furthest above its first sample. "other" is the growth of the resident set that no owner explains.
 fn largest_growth(samples: &[Sample]) -> String {
     let known = || samples.iter().filter_map(|sample| sample.owners);
     let growth = MemoryOwners::NAMES.into_iter().enumerate().filter_map(|(index, owner)| {
         Some((owner, known().map(|mib| mib[index]).reduce(f64::max)? - known().next()?[index]))
     });
-    let most = growth.filter(|(_, mib)| 0.05 <= *mib).max_by(|a, b| a.1.total_cmp(&b.1));
+    let mut growth: Vec<(&str, f64)> = growth.collect();
+    let resident = || samples.iter().filter(|sample| sample.owners.is_some()).map(|sample| sample.mib);
+    let owned: f64 = growth.iter().map(|(_, mib)| mib).sum();
+    growth.extend(
+        resident()
+            .reduce(f64::max)
+            .zip(resident().next())
+            .map(|(peak, first)| ("other", peak - first - owned)),
+    );
+    let most = growth.into_iter().filter(|(_, mib)| 0.05 <= *mib).max_by(|a, b| a.1.total_cmp(&b.1));
     most.map_or("–".to_owned(), |(owner, mib)| format!("{owner}, +{mib:.1} MiB"))
 }
 
@@ -124,6 +133,10 @@ mod tests {
             section(&[("n1".into(), vec![sample(1, 0.0), sample(3, 7.5)])].into(), &[]).unwrap();
         assert_eq!(table.texts()[0][6], "reply cache, +7.5 MiB");
         assert!(chart.contains(r#"data-series="reply cache""#), "{chart}");
+        assert_eq!(
+            largest_growth(&[sample(1, 0.0), Sample { mib: 27.0, ..sample(3, 2.0) }]),
+            "other, +8.0 MiB"
+        );
     }
 
     #[test]

@@ -16,6 +16,9 @@ pub fn of(sources: Sources, unreadable: Vec<String>) -> (Verdict, Vec<String>) {
     let steps = sources.journal.iter().flat_map(|journal| &journal.failed);
     context.failures.extend(steps.map(|step| format!("trial step: {step}")));
     context.failures.extend(sources.latencies.iter().flat_map(Measurement::failures));
+    for (name, setup) in sources.setups.iter().filter_map(|(name, setup)| Some((name, setup.as_ref()?))) {
+        context.failures.extend(setup.timeline_failures.iter().map(|why| format!("{name}: timeline: {why}")));
+    }
     let mut problems = context.failures.clone();
     problems.extend(add_hosts(sources, &mut context));
     let results: Vec<_> =
@@ -67,8 +70,13 @@ pub fn never_started(sources: Sources, run: &Run) -> bool {
 /// Adds lost hosts, relayed links and an overloaded emulator to `context`. Returns the measurements that they affected.
 fn add_hosts(sources: Sources, context: &mut Context) -> Vec<String> {
     let probed = sources.probes.last().into_iter().flat_map(|probe| &probe.hosts);
+    // A candidate that no run has used is no loss.
+    let is_used = |name: &&String| {
+        sources.runs.is_empty()
+            || sources.runs.iter().flat_map(|run| &run.servers).any(|it| it.name == **name)
+    };
     let mut lost: BTreeSet<&String> =
-        probed.filter(|host| host.report.is_none()).map(|host| &host.name).collect();
+        probed.filter(|host| host.report.is_none()).map(|host| &host.name).filter(is_used).collect();
     let (mut problems, mut limited, mut relayed) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (name, setup) in sources.setups.iter().filter_map(|(name, setup)| Some((name, setup.as_ref()?))) {
         lost.extend(&setup.lost);
@@ -122,7 +130,15 @@ mod tests {
         check(Sources { journal: Some(&journal), ..good }, Tone::Bad, "step: idle");
         let mut probe = crate::probe::samples::probe(&[&[0.0, 10.0], &[10.0, 0.0]]);
         probe.hosts[1].report = None;
-        check(Sources { probes: &[probe], ..good }, Tone::Bad, "h1");
+        let probed = Sources { probes: &[probe], ..good };
+        check(probed, Tone::Bad, "h1");
+        check(
+            Sources { runs: &[run_of(&good.results[0], Ending::Ended(0))], ..probed },
+            Tone::Good,
+            "passed",
+        );
+        let unplayed = Setup { timeline_failures: vec!["'crash n2' failed".into()], ..Setup::default() };
+        check(Sources { setups: &[("a".into(), Some(unplayed))], ..good }, Tone::Bad, "crash n2");
     }
 
     #[test]

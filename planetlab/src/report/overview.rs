@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use violet_results::reports::digest;
+use violet_results::verdict::Tone;
 use violet_results::words;
 
 use super::loads::{caveats, goodput, percentile};
@@ -12,17 +13,18 @@ use super::{Sources, outcome};
 use crate::campaign::record::Run;
 use crate::setup::{Setup, Subject};
 
-/// Prints the loads of a run and its verdict.
-pub fn print(directory: &Path, run: &Run) {
+/// Prints the loads of a run, and its verdict if it has a result. Returns whether that verdict is no failure.
+pub fn print(directory: &Path, run: &Run) -> bool {
     let runs = std::slice::from_ref(run);
     let (results, unreadable) = results::load(directory, runs);
     unreadable.iter().for_each(|problem| eprintln!("{problem}"));
+    let setups = &[(run.id.clone(), Setup::load(directory, Subject::Run(&run.id)).unwrap_or_default())];
+    let (verdict, _) =
+        outcome::of(Sources { runs, results: &results, setups, ..Sources::default() }, unreadable);
     if !results.is_empty() {
-        let setups = &[(run.id.clone(), Setup::load(directory, Subject::Run(&run.id)).unwrap_or_default())];
-        let (verdict, _) =
-            outcome::of(Sources { runs, results: &results, setups, ..Sources::default() }, unreadable);
         println!("{}{verdict}", text(&results));
     }
+    verdict.tone != Tone::Bad
 }
 
 /// Summarizes results, with one line for each client host and load.

@@ -122,6 +122,11 @@ impl Measured {
         }
     }
 
+    /// The second of its run at which the first measured load began.
+    pub fn first_load_seconds(&self) -> f64 {
+        self.result.measured_phases().next().map_or(0.0, |load| load.at_seconds)
+    }
+
     /// The time until its last load ended.
     pub fn seconds(&self) -> f64 {
         self.result.phases.last().map_or(0.0, |phase| phase.at_seconds + phase.window_seconds)

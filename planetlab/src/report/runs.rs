@@ -2,7 +2,7 @@
 //! distribution, in the test client's charts.
 
 use violet_results::reports::run_charts;
-use violet_results::result::RunResult;
+use violet_results::result::{Event, Phase, RunResult};
 
 use super::conditions::named;
 use super::results::Measured;
@@ -52,9 +52,25 @@ fn section(name: String, measured: &Measured) -> Charted {
         rows,
         finding: String::new(),
     };
-    // A preload would only stretch the scale of the rates.
-    let phases = measured.result.measured_phases().cloned().collect();
-    Charted { table, chart: run_charts(&RunResult { phases, ..measured.result.clone() }) }
+    Charted { table, chart: run_charts(&from_first_load(measured)) }
+}
+
+/// The result with its times counted from the first measured load. A preload would only stretch the scale of the rates.
+fn from_first_load(measured: &Measured) -> RunResult {
+    let origin = measured.first_load_seconds();
+    let phases = measured
+        .result
+        .measured_phases()
+        .map(|it| Phase { at_seconds: it.at_seconds - origin, ..it.clone() });
+    let events = measured.result.events.iter().filter_map(|event| {
+        let (from, until) = (event.at_seconds - origin, event.at_seconds + event.for_seconds - origin);
+        (0.0 <= until).then(|| Event {
+            at_seconds: from.max(0.0),
+            for_seconds: until - from.max(0.0),
+            ..event.clone()
+        })
+    });
+    RunResult { phases: phases.collect(), events: events.collect(), ..measured.result.clone() }
 }
 
 #[cfg(test)]
@@ -81,5 +97,24 @@ mod tests {
             (CHARTED_MAX, "Run of grid (n=1) from fra (eu)")
         );
         assert!(many[0].table.finding.contains("without charts: 1."));
+    }
+
+    #[test]
+    fn the_timeline_starts_at_the_first_load() {
+        let mut measured = sample("eu", 1, 20.0, 0);
+        measured.result.phases[0].at_seconds = 40.0;
+        let event = |(at_seconds, for_seconds)| Event {
+            at_seconds,
+            for_seconds,
+            kind: String::new(),
+            servers: Vec::new(),
+            outcome: String::new(),
+        };
+        measured.result.events = [(5.0, 1.0), (38.0, 5.0), (45.0, 2.0)].map(event).to_vec();
+        let drawn = from_first_load(&measured);
+        assert_eq!(
+            (drawn.phases[0].at_seconds, drawn.events),
+            (0.0, [(0.0, 3.0), (5.0, 2.0)].map(event).to_vec())
+        );
     }
 }

@@ -7,6 +7,7 @@ use violet_results::result::{Counts, Latency};
 use violet_results::words;
 
 use super::results::Measured;
+use crate::campaign::record::Server;
 use crate::inventory::label;
 use crate::probe::mesh;
 use crate::probe::record::Probe;
@@ -171,7 +172,9 @@ pub fn of_nodes(probe: Option<&Probe>, results: &[Measured]) -> Vec<Table> {
     }
     let mut tables = Vec::new();
     for runs in &experiments {
-        let nodes = nodes(probe, runs);
+        // An experiment with a fault has no table, but still shows which of the probed hosts were chosen.
+        let servers = runs.first().copied().or(results.last()).map(|it| it.servers.as_slice());
+        let nodes = nodes(probe, servers, runs);
         if !tables.is_empty() && outliers(&nodes).is_empty() {
             continue;
         }
@@ -204,8 +207,8 @@ pub struct Node {
     pub probed: Option<usize>,
 }
 
-/// All nodes that were asked or probed, by name.
-fn nodes(probe: Option<&Probe>, all: &[&Measured]) -> Vec<Node> {
+/// The nodes that were asked, and those of the experiment's `servers` that were probed, by name. Before any experiment, all probed hosts count.
+fn nodes(probe: Option<&Probe>, servers: Option<&[Server]>, all: &[&Measured]) -> Vec<Node> {
     let mut nodes: BTreeMap<String, Node> = BTreeMap::new();
     for measured in all {
         for share in measured.result.measured_phases().flat_map(|phase| &phase.by_server) {
@@ -216,7 +219,9 @@ fn nodes(probe: Option<&Probe>, all: &[&Measured]) -> Vec<Node> {
             node.latency.add(&share.latency.open());
         }
     }
-    for (at, host) in probe.iter().flat_map(|probe| probe.hosts.iter().enumerate()) {
+    let is_server = |name: &str| servers.is_none_or(|all| all.iter().any(|server| server.name == name));
+    let probed = probe.iter().flat_map(|probe| probe.hosts.iter().enumerate());
+    for (at, host) in probed.filter(|(_, host)| is_server(&host.name)) {
         let node = nodes.entry(host.name.clone()).or_default();
         (node.probed, node.site) = (Some(at), host.site.clone());
     }
@@ -271,7 +276,7 @@ pub fn per_node(probe: Option<&Probe>, nodes: &[Node]) -> Table {
         let is_bad = outliers.iter().any(|(outlier, _)| *outlier == at);
         let mut row = vec![Cell::text(label(&node.name, &node.site)).bad_if(is_bad)];
         row.extend(asked_cells(node, is_bad));
-        row.extend(probed_cells(probe, node));
+        row.extend(probed_cells(probe, node, nodes));
         row
     };
     let head = [
@@ -292,7 +297,7 @@ pub fn per_node(probe: Option<&Probe>, nodes: &[Node]) -> Table {
     Table {
         title: "Nodes".to_owned(),
         about: "Requests are grouped by entry node, across the loads of one experiment. RTT and loss are \
-         medians over the other hosts in the latest probe. Clock offset is relative to the median \
+         medians over its other nodes in the latest probe. Clock offset is relative to the median \
          clock, and load is per core."
             .to_owned(),
         head: head.map(str::to_owned).to_vec(),
@@ -313,7 +318,7 @@ fn asked_cells(node: &Node, is_bad: bool) -> Vec<Cell> {
     ]
 }
 
-fn probed_cells(probe: Option<&Probe>, node: &Node) -> Vec<Cell> {
+fn probed_cells(probe: Option<&Probe>, node: &Node, all: &[Node]) -> Vec<Cell> {
     let known = probe.and_then(|probe| Some((probe, node.probed?)));
     let Some((probe, at)) = known else { return vec![Cell::text("–"); 6] };
     let host = &probe.hosts[at];
@@ -322,8 +327,11 @@ fn probed_cells(probe: Option<&Probe>, node: &Node) -> Vec<Cell> {
         let silent = Cell { more: reason, is_bad: true, ..Cell::text("no report") };
         return std::iter::once(silent).chain(vec![Cell::text("–"); 5]).collect();
     };
-    let others: Vec<usize> =
-        (0..probe.hosts.len()).filter(|other| *other != at && probe.hosts[*other].report.is_some()).collect();
+    let others: Vec<usize> = all
+        .iter()
+        .filter_map(|it| it.probed)
+        .filter(|other| *other != at && probe.hosts[*other].report.is_some())
+        .collect();
     let trips: Vec<_> = others.iter().filter_map(|other| probe.round_trip(at, *other)).collect();
     let losses: Vec<_> = others.iter().filter_map(|other| probe.loss(at, *other)).collect();
     let share = |value: Option<f64>| value.map_or("–".to_owned(), words::percent);
@@ -459,7 +467,7 @@ mod tests {
 
     #[test]
     fn the_outlier_is_named_and_the_cluster_is_better_without_it() {
-        let nodes = nodes(None, &[&measured()]);
+        let nodes = nodes(None, None, &[&measured()]);
         let table = per_node(None, &nodes);
         // The third is in no list of servers, so its address is its name; it sorts first.
         assert_eq!(
@@ -480,8 +488,8 @@ mod tests {
             server: "10.0.0.3:4410".to_owned(),
             ..healthy.result.phases[0].by_server[1].clone()
         };
-        assert!(outliers(&nodes(None, &[&healthy])).is_empty());
-        assert!(outliers(&nodes(None, &[&sample("eu", 1, 500.0, 50)])).is_empty());
+        assert!(outliers(&nodes(None, None, &[&healthy])).is_empty());
+        assert!(outliers(&nodes(None, None, &[&sample("eu", 1, 500.0, 50)])).is_empty());
     }
 
     #[test]
@@ -504,7 +512,7 @@ mod tests {
     #[test]
     fn what_the_matrix_says_without_a_node() {
         let probe = probe(&[&[0.0, 10.0, 80.0], &[10.0, 0.0, 90.0], &[80.0, 90.0, 0.0]]);
-        let nodes = nodes(Some(&probe), &[]);
+        let nodes = nodes(Some(&probe), None, &[]);
         let table = without(Some(&probe), &nodes);
         assert_eq!(table.finding, "Without h2: worst RTT 10.0 ms instead of 90.0 ms.");
         assert_eq!(table.rows[3][4].text, "10.0 ms (-83 %)");
@@ -522,15 +530,29 @@ mod tests {
     #[test]
     fn a_small_gain_is_no_finding() {
         let probe = probe(&[&[0.0, 310.0, 334.0], &[310.0, 0.0, 320.0], &[334.0, 320.0, 0.0]]);
-        assert_eq!(without(Some(&probe), &nodes(Some(&probe), &[])).finding, "");
+        assert_eq!(without(Some(&probe), &nodes(Some(&probe), None, &[])).finding, "");
     }
 
     #[test]
     fn a_few_requests_make_no_outlier_unless_many_fail() {
-        let mut nodes = nodes(None, &[&measured()]);
+        let mut nodes = nodes(None, None, &[&measured()]);
         (nodes[0].counts.sent, nodes[0].counts.timed_out) = (REQUESTS_MIN - 1, FAILURES_MIN - 1);
         assert_eq!([per_node(None, &nodes).finding, without(None, &nodes).finding], ["", ""]);
         nodes[0].counts.timed_out = FAILURES_MIN;
         assert_eq!(outliers(&nodes), [(0, "10.1 % failed vs. a median of 0 %".to_owned())]);
+    }
+
+    #[test]
+    fn a_probed_host_that_was_no_server_is_in_no_table() {
+        let mut probe =
+            crate::probe::samples::probe(&[&[0.0, 10.0, 300.0], &[10.0, 0.0, 300.0], &[300.0, 300.0, 0.0]]);
+        (probe.hosts[0].name, probe.hosts[1].name) = ("fra".into(), "nyc".into());
+        let ordinary = super::super::results::tests::sample("eu", 1, 12.0, 0);
+        for measured in [ordinary.clone(), Measured { sweep: Some(1), ..ordinary }] {
+            let tables = of_nodes(Some(&probe), &[measured]);
+            let texts =
+                format!("{:?}", tables.iter().map(|it| (it.texts(), &it.finding)).collect::<Vec<_>>());
+            assert!(texts.contains("10.0 ms") && !texts.contains("300") && !texts.contains("h2"), "{texts}");
+        }
     }
 }

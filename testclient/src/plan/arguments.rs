@@ -1,5 +1,6 @@
 //! Options of `run`.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -61,6 +62,12 @@ pub struct RunPlanArguments {
     /// File with the agents' shared secret.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
+    /// Servers that something else may stop during the plan. Their silence between steps fails no check.
+    #[arg(long, value_delimiter = ',', value_name = "IP:PORT,…")]
+    pub may_stop: Vec<SocketAddr>,
+    /// Writes the Unix time to this file when the first measured load starts, so that faults can be timed from it.
+    #[arg(long, value_name = "FILE")]
+    pub load_start_file: Option<PathBuf>,
     /// Writes the result to this file.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,

@@ -9,7 +9,12 @@ use violet_results::result::Check;
 
 /// Runs a `conformance` step. By default it omits the destructive stages, which other steps cover.
 pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Conformance) -> Result<()> {
-    run_stages(course, step, &chosen(kind), 1)
+    let mut stages = chosen(kind);
+    // The next death would be blamed on a malformed request, although the damaged cluster is the likelier cause.
+    if course.has_seen_death() && stages.extract_if(.., |stage| stage.name == "malformed").count() != 0 {
+        course.say("skipping the stage malformed, because a server has died");
+    }
+    if stages.is_empty() { Ok(()) } else { run_stages(course, step, &stages, 1) }
 }
 
 /// The stages of a step, in the order in which they run.

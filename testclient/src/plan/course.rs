@@ -5,6 +5,7 @@
 //! marked as incomplete.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -17,7 +18,7 @@ use super::repetitions::Repetitions;
 use super::rounds::{self, Suspended};
 use super::step::{Kind, Plan, Step};
 use super::targets::TargetServers;
-use super::{conformance, estimate, faults, loads, preconditions, scaling, search};
+use super::{conformance, estimate, faults, load_start, loads, preconditions, scaling, search};
 use crate::batch;
 use crate::check::still_there;
 use crate::interrupt::Stop;
@@ -43,6 +44,9 @@ const SHOWN_FROM_SECONDS: f64 = 1.0;
 /// A phase that lasted less than this share of its time was cut short.
 const CUT_SHARE: f64 = 0.99;
 
+/// The check that fails if a server has fallen silent between two steps.
+const STILL_ANSWER: &str = "all servers still answer";
+
 /// A run of a plan.
 pub struct Course<'a> {
     /// The plan.
@@ -51,6 +55,10 @@ pub struct Course<'a> {
     pub targets: Option<TargetServers>,
     /// Whether steps may wipe external servers.
     pub wiping: Wiping,
+    /// The servers of `--may-stop`.
+    pub may_stop: &'a [SocketAddr],
+    /// `--load-start-file`, until it is written.
+    pub load_start_file: Option<&'a Path>,
     /// How to start local nodes; `None` without `--violet`.
     pub home: Option<Home>,
     /// The load generator: this process or an agent pool.
@@ -105,6 +113,8 @@ impl<'a> Course<'a> {
             plan,
             targets,
             wiping: Wiping::Allowed,
+            may_stop: &[],
+            load_start_file: None,
             home,
             loader,
             stop,
@@ -314,9 +324,13 @@ impl<'a> Course<'a> {
             let invalid = alive::invalid_reply_text(&servers, &alive, format)?;
             let text = invalid.clone().unwrap_or(text);
             self.say(&text);
-            let name =
-                if self.alive.is_empty() { "all listed servers answer" } else { "all servers still answer" };
-            self.check(name, Some(false), text.clone());
+            let name = if self.alive.is_empty() { "all listed servers answer" } else { STILL_ANSWER };
+            let was_alive = |index: usize| self.alive.get(index).is_none_or(|it| *it);
+            let is_expected = (0..servers.len())
+                .all(|index| alive[index] || !was_alive(index) || self.may_stop.contains(&servers[index]));
+            if self.may_stop.is_empty() || !is_expected {
+                self.check(name, Some(false), text.clone());
+            }
             if !alive.contains(&true) {
                 self.alive = alive;
                 bail!(
@@ -328,6 +342,12 @@ impl<'a> Course<'a> {
         }
         self.alive = alive;
         if self.alive.contains(&true) { Ok(()) } else { Err(anyhow!("all servers have stopped responding")) }
+    }
+
+    /// Whether a server has died, other than by a fault of the plan.
+    pub fn has_seen_death(&self) -> bool {
+        let mut checks = self.result.checks.iter().chain(&self.result.advice);
+        checks.any(|check| check.dead_server().is_some() || check.name == STILL_ANSWER)
     }
 
     /// Notes the servers in the result.
@@ -428,6 +448,9 @@ impl<'a> Course<'a> {
         let order = &Order { settings: Settings { warm_up: 0.0, ..order.settings.clone() }, ..order.clone() };
         let mut meter = Meter::new(&order.servers, format, pids)?;
         let before = meter.read();
+        let steps = &self.plan.steps[self.step_number.saturating_sub(1)..];
+        let is_measured = order.work != Work::Fill || !load_start::is_preload(steps);
+        self.load_start_file.take_if(|_| is_measured).map(load_start::write).transpose()?;
         let at_seconds = self.now();
         let loaded = self.make(order);
         self.note_losses();

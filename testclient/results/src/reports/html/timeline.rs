@@ -233,11 +233,15 @@ fn span(result: &RunResult) -> (f64, f64) {
         .phases
         .iter()
         .map(|phase| phase.at_seconds + phase.window_seconds.max(phase.seconds.len() as f64));
-    (0.0, ends.fold(1.0, f64::max))
+    let starts =
+        result.phases.iter().map(|it| it.at_seconds).chain(result.events.iter().map(|it| it.at_seconds));
+    let start = starts.reduce(f64::min).unwrap_or(0.0).floor();
+    (start, ends.fold(start + 1.0, f64::max))
 }
 
 fn x_span(result: &RunResult) -> f64 {
-    span(result).1
+    let (start, end) = span(result);
+    end - start
 }
 
 fn short_rate(rate: f64) -> String {

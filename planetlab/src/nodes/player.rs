@@ -1,0 +1,149 @@
+//! The player: a detached process that applies a timeline's entries to its host's node, by the host's clock.
+//!
+//! It needs no SSH connection, so neither a long RTT nor a link fault delays an entry. Its standard output is a log of JSON
+//! lines, which stays locked until it exits. It leaves no node paused.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+
+use super::keeper::{Paths, PidFile};
+use super::on_host::{KILL_TIME_MAX, await_end, start_again};
+use crate::when::now_precisely;
+
+/// The interval between checks of the clock and of the request to end.
+const POLL: Duration = Duration::from_millis(10);
+
+/// What an entry does to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    Crash,
+    Start,
+    Pause,
+    Resume,
+}
+
+/// A host's part of a timeline. Its times are Unix times on that host.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Part {
+    /// The entries in order, each with its index in the timeline and its time.
+    pub entries: Vec<(usize, f64, Action)>,
+    /// When a pause ends at the latest, should nobody end the player.
+    pub deadline: f64,
+}
+
+/// A line of the player's log.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Played {
+    /// The index in the timeline; `None` for the end of a pause that the timeline has left in force.
+    pub entry: Option<usize>,
+    /// When it took effect on this host, or why it failed.
+    pub outcome: Result<f64, String>,
+}
+
+/// What `on-host timeline-end` prints.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Account {
+    /// The log of the player, if there was one.
+    pub played: Vec<Played>,
+    /// Whether the node runs.
+    pub is_running: bool,
+    /// Whether the host knows how to start it.
+    pub can_start: bool,
+}
+
+fn log_file(dir: &Path) -> PathBuf {
+    Paths::of(dir).node.join("timeline.log")
+}
+
+/// Starts the player with the [`Part`] on standard input.
+pub(super) fn begin(dir: &Path) -> Result<()> {
+    let part: Part =
+        serde_json::from_reader(io::stdin()).context("incomplete request, so nothing was done")?;
+    let log =
+        File::create_new(log_file(dir)).context("another timeline is in progress, or the disk is full")?;
+    log.lock()?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command
+        .args(["on-host", "timeline-play"])
+        .arg(dir)
+        .stdin(Stdio::piped())
+        .stdout(log)
+        .stderr(Stdio::null());
+    let input = command.spawn()?.stdin.take().expect("it is piped");
+    Ok(serde_json::to_writer(input, &part)?)
+}
+
+/// Plays the [`Part`] on standard input, until its log is removed.
+pub(super) fn play(dir: &Path) -> Result<()> {
+    nix::unistd::setsid().context("setsid")?;
+    let part: Part = serde_json::from_reader(io::stdin())?;
+    let await_time = |unix_seconds: f64| {
+        while now_precisely() < unix_seconds && log_file(dir).exists() {
+            thread::sleep(POLL);
+        }
+        log_file(dir).exists()
+    };
+    let perform = |entry, action| {
+        let outcome = apply(dir, action).map_err(|error| format!("{error:#}"));
+        let line = serde_json::to_string(&Played { entry, outcome }).expect("it has only text and numbers");
+        // A full disk must not keep the node paused.
+        drop(writeln!(io::stdout(), "{line}"));
+    };
+    let mut is_paused = false;
+    for (index, _, action) in part.entries.into_iter().take_while(|(_, at, _)| await_time(*at)) {
+        perform(Some(index), action);
+        is_paused = action == Action::Pause;
+    }
+    if is_paused {
+        await_time(part.deadline);
+        perform(None, Action::Resume);
+    }
+    Ok(())
+}
+
+/// Ends the player, if there is one, and waits for it.
+pub(super) fn end(dir: &Path) -> Result<Account> {
+    let (paths, mut played) = (Paths::of(dir), Vec::new());
+    if let Ok(log) = File::open(log_file(dir)) {
+        fs::remove_file(log_file(dir))?;
+        log.lock()?;
+        played.extend(io::read_to_string(log)?.lines().filter_map(|line| serde_json::from_str(line).ok()));
+    }
+    Ok(Account { played, is_running: running(&paths)?.is_some(), can_start: paths.launch().exists() })
+}
+
+fn running(paths: &Paths) -> Result<Option<PidFile>> {
+    Ok(PidFile::read(paths)?.filter(|file| file.alive().contains(&file.node)))
+}
+
+/// Returns when the action took effect. A start counts from its process's start.
+fn apply(dir: &Path, action: Action) -> Result<f64> {
+    let paths = Paths::of(dir);
+    let signal = match action {
+        Action::Crash => Signal::SIGKILL,
+        Action::Pause => Signal::SIGSTOP,
+        Action::Resume => Signal::SIGCONT,
+        Action::Start => {
+            ensure!(running(&paths)?.is_none(), "the node is running");
+            start_again(dir)?;
+            return Ok(running(&paths)?.context("the node has exited")?.since);
+        }
+    };
+    let file = running(&paths)?.context("the node is not running")?;
+    kill(Pid::from_raw(file.node.pid), signal)?;
+    let at = now_precisely();
+    if action == Action::Crash {
+        // The next entry may need its port.
+        await_end(&file, KILL_TIME_MAX);
+    }
+    Ok(at)
+}
