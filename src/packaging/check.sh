@@ -54,6 +54,7 @@ archive() {
   client() { env -i "$programs/violet-client" --servers "127.0.0.1:$port" "$@"; }
   works archive
   env -i "$programs/violet-testclient" --version >/dev/null
+  env -i "$programs/violet-testbed" --version >/dev/null
 }
 
 unit() {

@@ -8,6 +8,9 @@ export LC_ALL=C
 umask 022
 
 programs=$1 to=$2
+# The image has no ssh, which the testbed needs.
+image_programs='violet violet-client violet-testclient'
+all_programs="$image_programs violet-testbed"
 here=$(cd "$(dirname "$0")" && pwd)
 version=$("$programs/violet" --version)
 version=${version#violet }
@@ -83,8 +86,9 @@ crate_notice() {
   notice "$title" "$source" "$@"
 }
 
-# The licences of everything that is linked into the programs.
+# notices PROGRAMS: the licences of everything that is linked into them.
 notices() {
+  packages=$1
   echo 'The Violet programs are statically linked with the components below. Their sources are unmodified.'
   echo "To relink them with another glibc, run 'make dist' in Violet's source tree."
   if [ -n "${GLIBC_NOTICES-}" ]; then
@@ -96,17 +100,23 @@ notices() {
   notice "$glibc: LGPL-2.1-or-later" "https://ftp.gnu.org/gnu/glibc/ and the build host's source package" "$@"
   notice "Rust standard library, $(rustc --version): MIT OR Apache-2.0" https://github.com/rust-lang/rust \
     "$here/notices/rust.txt"
-  cargo tree --locked --offline --manifest-path "$here/../../Cargo.toml" --package violet --package violet-client \
-    --package violet-testclient --edges normal --no-dedupe --prefix none --format '{p} {l}' >"$stage/tree"
+  case $packages in *violet-testbed*)
+    notice 'RTT measurements in violet-testbed: CC-BY-4.0' https://github.com/MicrosoftDocs/azure-docs \
+      "$here/../../planetlab/data/README.md"
+  esac
+  set --
+  for package in $packages; do set -- "$@" --package "$package"; done
+  cargo tree --locked --offline --manifest-path "$here/../../Cargo.toml" "$@" \
+    --edges normal --no-dedupe --prefix none --format '{p} {l}' >"$stage/tree"
   sed '/^$/d; /^violet[- ]/d; s/ (proc-macro)//' "$stage/tree" | sort -u >"$stage/crates"
   while read -r name number license; do
     crate_notice "$name" "${number#v}" "$license"
   done <"$stage/crates"
 }
 
-# install_programs TO: without what only a debugger needs. A node keeps the names of its functions, for flame graphs.
+# install_programs TO PROGRAMS: without what only a debugger needs. A node keeps the names of its functions, for flame graphs.
 install_programs() {
-  for program in violet violet-client violet-testclient; do
+  for program in $2; do
     install -m 755 "$programs/$program" "$1/"
     # A script, as tests pack them, has neither.
     case $program in violet) what=--strip-debug ;; *) what=--strip-all ;; esac
@@ -118,8 +128,8 @@ install_programs() {
 tree() {
   mkdir -p "$1/bin" "$1/lib/systemd/system" "$1/lib/sysctl.d" "$1/share/man/man1" "$1/share/doc/violet" \
     "$1/share/bash-completion/completions" "$1/share/zsh/site-functions" "$1/share/fish/vendor_completions.d"
-  install_programs "$1/bin"
-  for program in violet violet-client violet-testclient; do
+  install_programs "$1/bin" "$all_programs"
+  for program in $all_programs; do
     "$programs/$program" print man | gzip -9n >"$1/share/man/man1/$program.1.gz"
     "$programs/$program" print completions bash >"$1/share/bash-completion/completions/$program"
     "$programs/$program" print completions zsh >"$1/share/zsh/site-functions/_$program"
@@ -198,9 +208,10 @@ image() {
   files=$stage/files
   mkdir -p "$files/usr/bin" "$files/var/lib/violet" "$stage/image/blobs/sha256"
   chmod 700 "$files/var/lib/violet"
-  install_programs "$files/usr/bin"
+  install_programs "$files/usr/bin" "$image_programs"
   mkdir -p "$files/usr/share/doc/violet"
-  cp "$here/../../LICENSE" "$stage/NOTICES" "$files/usr/share/doc/violet/"
+  cp "$here/../../LICENSE" "$files/usr/share/doc/violet/"
+  notices "$image_programs" >"$files/usr/share/doc/violet/NOTICES"
   tar_of "$files" 0 usr >"$stage/usr.tar"
   # The user of the image, who has no name there.
   tar_of "$files" 65532 var/lib/violet >"$stage/layer.tar"
@@ -240,7 +251,7 @@ END
   tar_of "$stage/image" 0 blobs index.json manifest.json oci-layout >"$to/violet-$version-$machine-image.tar"
 }
 
-notices >"$stage/NOTICES"
+notices "$all_programs" >"$stage/NOTICES"
 rm -f "$to"/violet[-_]* "$to/SHA256SUMS"
 archive
 debian_package

@@ -220,6 +220,7 @@ fn packages_have_the_programs_version_and_the_same_bytes_each_time() {
     fs::create_dir(&programs).expect("a directory");
     let real = format!("#!/bin/sh\nexec {} \"$@\"\n", env!("CARGO_BIN_EXE_violet"));
     program(&programs.join("violet"), &real);
+    program(&programs.join("violet-testbed"), "#!/bin/sh\necho testbed\n");
     program(&programs.join("violet-client"), "#!/bin/sh\necho client\n");
     program(&programs.join("violet-testclient"), "#!/bin/sh\n");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/packaging/dist.sh");
@@ -260,6 +261,7 @@ fn packages_have_the_programs_version_and_the_same_bytes_each_time() {
     let name = format!("\"io.containerd.image.name\":\"docker.io/library/violet:{version}\"");
     assert!(unpacked(&["tar", "-xOf", &image, "index.json"]).contains(&name));
     let archive = format!("violet-{version}-{machine}-linux.tar.gz");
+    assert!(unpacked(&["tar", "-xzOf", &archive, "--wildcards", "*/bin/violet-testbed"]).contains("testbed"));
     let sysctl = unpacked(&["tar", "-xzOf", &archive, "--wildcards", "*/10-violet.conf"]);
     assert!(sysctl.contains("net.core.wmem_max") && !sysctl.to_lowercase().contains("tcp"), "{sysctl}");
     let advice = unpacked(&[env!("CARGO_BIN_EXE_violet"), "print", "sysctl"]);
@@ -270,15 +272,22 @@ fn packages_have_the_programs_version_and_the_same_bytes_each_time() {
     let links = unpacked(&["sh", "-c", outside]);
     assert!(links.trim().parse::<u32>().is_ok(), "links leave the packaged manual: {links}");
     let notices = unpacked(&["tar", "-xzOf", &archive, "--wildcards", "*/NOTICES"]);
-    for part in
-        ["==== glibc", "==== Rust standard", "Microsoft Corporation", "==== symbolic-common", "crates/foca/"]
-    {
+    for part in [
+        "==== glibc",
+        "==== Rust standard",
+        "Microsoft Corporation",
+        "==== symbolic-common",
+        "crates/foca/",
+        "crates/jiff/",
+        "CC BY 4.0",
+    ] {
         assert!(notices.contains(part), "{part}");
     }
     for package in packages {
         // A changed conffile would lock an unedited installation on upgrade, and prompt for an edited one.
         assert!(!unpacked(&["dpkg-deb", "--contents", package]).contains("etc/violet/violet.toml"));
         unpacked(&["dpkg-deb", "--extract", package, "root"]);
+        assert!(packed.join("root/usr/bin/violet-testbed").is_file());
         let template = fs::read_to_string(packed.join("root/usr/share/violet/violet.toml")).expect("packed");
         assert_eq!(template, printed(&["config", "--locked"]));
     }
