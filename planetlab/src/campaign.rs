@@ -13,7 +13,7 @@ mod planned_ends;
 pub mod record;
 pub mod run_memory;
 mod schedule;
-mod timeline;
+pub mod timeline;
 mod timetable;
 pub mod zone;
 

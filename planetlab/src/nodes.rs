@@ -7,7 +7,7 @@
 mod describe;
 mod keeper;
 pub mod on_host;
-pub mod player;
+mod player;
 mod rolling;
 pub mod scratch;
 
@@ -16,8 +16,8 @@ use crate::deploy::force;
 use crate::files::new_secret;
 use crate::inventory::{Host, Inventory, aligned, args, at_once, local_dir};
 use crate::remote::{
-    Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, owner, print_failures,
-    quoted,
+    Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, on_host_script, owner,
+    print_failures,
 };
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -210,17 +210,6 @@ fn stop_node(fleet: &Fleet, host: &Host, is_forced: bool) -> Result<bool, HostEr
     // Stopping must work even on a full disk, where the lock file cannot be written.
     let script = locked_if_possible(host, "stop", is_forced, &changing_script(host, "stop"));
     answer(host, &fleet.run(host, &script, &[], SHORT_DEADLINE)?)
-}
-
-/// A script that runs `violet-testbed on-host NAME`. It avoids `exec`, because the shell may have to release a lock
-/// afterwards. Status 2 means that the deployed version does not know the command.
-pub fn on_host_script(host: &Host, name: &str) -> String {
-    format!(
-        "D={}\n[ -x \"$D/current/violet-testbed\" ] || {{ echo \"nothing is deployed; run 'violet-testbed deploy'\" >&2; exit 1; }}\n\
-         \"$D/current/violet-testbed\" on-host {name} \"$D\" || {{\n\
-         [ $? != 2 ] || echo \"a different version is deployed; run 'violet-testbed deploy'\" >&2\nexit 1\n}}",
-        quoted(&host.dir)
-    )
 }
 
 /// Like [`on_host_script`], but first prints the runs in progress, which starting or stopping the node would disturb.

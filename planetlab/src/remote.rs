@@ -219,6 +219,17 @@ impl Drop for Fleet {
     }
 }
 
+/// A script that runs `violet-testbed on-host NAME`. It avoids `exec`, because the shell may have to release a lock
+/// afterwards. Status 2 means that the deployed version does not know the command.
+pub fn on_host_script(host: &Host, name: &str) -> String {
+    format!(
+        "D={}\n[ -x \"$D/current/violet-testbed\" ] || {{ echo \"nothing is deployed; run 'violet-testbed deploy'\" >&2; exit 1; }}\n\
+         \"$D/current/violet-testbed\" on-host {name} \"$D\" || {{\n\
+         [ $? != 2 ] || echo \"a different version is deployed; run 'violet-testbed deploy'\" >&2\nexit 1\n}}",
+        quoted(&host.dir)
+    )
+}
+
 /// The script's own output or error, from the status and the output of `ssh`.
 fn outcome(status: Option<i32>, mut output: Output) -> Result<Output, HostError> {
     match (login::unframe(&mut output), status) {

@@ -2,6 +2,7 @@
 //! [`director`] has them applied.
 
 mod director;
+pub mod messages;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -11,11 +12,11 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
 use violet_link::{Control, Roster};
 
+use self::messages::Action;
 use super::on_host::LOAD_START_FILE;
 use super::record::Server;
 use crate::emulation::Emulation;
 use crate::inventory::Inventory;
-use crate::nodes::player::Action;
 
 /// The most entries of a timeline.
 const ENTRIES_MAX: usize = 1_000;

@@ -13,52 +13,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde::{Deserialize, Serialize};
 
 use super::keeper::{Paths, PidFile};
 use super::on_host::{KILL_TIME_MAX, await_end, start_again};
+use crate::campaign::timeline::messages::{Account, Action, Part, Played};
 use crate::when::now_precisely;
 
 /// The interval between checks of the clock and of the request to end.
 const POLL: Duration = Duration::from_millis(10);
-
-/// What an entry does to a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
-    Crash,
-    Start,
-    Pause,
-    Resume,
-}
-
-/// A host's part of a timeline. Its times are Unix times on that host.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Part {
-    /// The entries in order, each with its index in the timeline and its time.
-    pub entries: Vec<(usize, f64, Action)>,
-    /// When a pause ends at the latest, should nobody end the player.
-    pub deadline: f64,
-}
-
-/// A line of the player's log.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Played {
-    /// The index in the timeline; `None` for the end of a pause that the timeline has left in force.
-    pub entry: Option<usize>,
-    /// When it took effect on this host, or why it failed.
-    pub outcome: Result<f64, String>,
-}
-
-/// What `on-host timeline-end` prints.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Account {
-    /// The log of the player, if there was one.
-    pub played: Vec<Played>,
-    /// Whether the node runs.
-    pub is_running: bool,
-    /// Whether the host knows how to start it.
-    pub can_start: bool,
-}
 
 fn log_file(dir: &Path) -> PathBuf {
     Paths::of(dir).node.join("timeline.log")

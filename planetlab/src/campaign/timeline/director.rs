@@ -1,6 +1,6 @@
 //! Plays a timeline during one load host's turn, undoes what it leaves in force, and records when each entry took effect.
 //!
-//! Each host's [player](crate::nodes::player) gets its entries as soon as the load's start is known. Link commands go to the
+//! Each host's player gets its entries as soon as the load's start is known. Link commands go to the
 //! emulator from here, and are in its history.
 
 use std::collections::BTreeMap;
@@ -11,13 +11,12 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use violet_link::Control;
 
+use super::messages::{Account, Action, Part, Played};
 use super::{Entry, Fault, State, Timeline};
 use crate::campaign::on_host;
 use crate::faults::Applied;
 use crate::inventory::{Host, Inventory};
-use crate::nodes::on_host_script;
-use crate::nodes::player::{Account, Action, Part, Played};
-use crate::remote::{Fleet, HostError, SHORT_DEADLINE, interrupt};
+use crate::remote::{Fleet, HostError, SHORT_DEADLINE, interrupt, on_host_script};
 use crate::setup::Setup;
 use crate::when::now_precisely;
 
