@@ -222,7 +222,14 @@ fn the_profiles_of_several_nodes_are_merged() {
     assert!(["queue p99", &idle.admin, &busy.admin].iter().all(|text| stderr.contains(text)), "{stderr}");
     let stopped = busy.admin.clone();
     drop(busy);
-    assert!(refusal_of(&mut command()).contains(&stopped));
+    let partial = command().output().expect("the binary runs");
+    let stderr = String::from_utf8_lossy(&partial.stderr);
+    let expected =
+        [&format!("not in the profile: {stopped}"), "queue p99", &idle.admin, "lacks 1 of 2 nodes"];
+    assert!(
+        partial.status.code() == Some(2) && expected.iter().all(|text| stderr.contains(text)),
+        "{stderr}"
+    );
     let too_many = (1..=513).map(|port| format!("127.0.0.1:{port}\n")).collect();
     for (text, expected) in
         [(String::new(), "list 1 to 512"), (too_many, "list 1 to 512"), ("\nnode".into(), "line 2")]

@@ -16,7 +16,7 @@ pub enum Action {
 pub struct Part {
     /// The entries in order, each with its index in the timeline and its time.
     pub entries: Vec<(usize, f64, Action)>,
-    /// When a pause ends at the latest, should nobody end the player.
+    /// When a pause ends at the latest, if the testbed never ends the player.
     pub deadline: f64,
 }
 
