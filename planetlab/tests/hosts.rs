@@ -218,11 +218,11 @@ fn hosts_that_fail_are_named_and_the_others_run_needs_sshd() {
     locking(&world, programs.to_str().unwrap());
     running(&world);
     crashing(&world);
-    playing_a_timeline(&world);
     restarting(&world);
     measuring(&world);
     stopping(&world);
     sweeping(&world);
+    playing_a_timeline(&world);
     stopping_on_a_full_disk(&world);
     removing(&world);
 }
@@ -454,6 +454,7 @@ fn measuring(world: &World) {
 
 /// A timeline's faults take effect in order, a planned crash is no loss, and no node stays paused.
 fn playing_a_timeline(world: &World) {
+    world.good(&["start"]);
     let (plan, client) = (world.at("faulty.toml"), Path::new(TESTBED).with_file_name("violet-testclient"));
     fs::write(
         &plan,
@@ -478,8 +479,7 @@ fn playing_a_timeline(world: &World) {
     let statuses = world.statuses();
     assert_ne!(Status::of(statuses[1]["pid"].as_i64().unwrap() as i32).unwrap().state, 'T');
     assert_eq!(statuses[2]["state"], "died");
-    world.good(&["restart"]);
-    fs::remove_dir_all(world.at("local/runs")).unwrap();
+    world.good(&["stop"]);
 }
 
 /// A sweep from all hosts at once, which is interrupted in its second size.
