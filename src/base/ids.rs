@@ -2,9 +2,9 @@
 //! machine.
 
 use std::fmt;
-use violet_client::Value;
-use violet_client::members::item;
-pub use violet_client::members::{Generation, MemberId, Version};
+use violet_wire::Value;
+use violet_wire::bulk::item;
+pub use violet_wire::bulk::{Generation, MemberId, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// The name of a site: a failure domain that the operator defines, such as a rack. Empty for a member without a site.
@@ -106,7 +106,7 @@ pub enum Form {
     Plain,
     /// An encoded set of siblings, which is merged with other records.
     Set,
-    /// An encoded [`Item`](violet_client::members::item::Item).
+    /// An encoded [`Item`](violet_wire::bulk::item::Item).
     Item,
 }
 

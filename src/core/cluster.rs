@@ -18,10 +18,6 @@ mod reachability;
 pub mod tables;
 mod turn;
 
-use crate::ids::MemberId;
-use crate::peer::MemberLists;
-use crate::sorted::CompactSort;
-use crate::time::{Duration, Instant};
 use addresses::Addresses;
 use layout::{Layout, Layouts};
 pub use peer::{ArchivedPeer, FrameLane, Peer};
@@ -31,6 +27,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 pub use turn::Turn;
+use violet_base::ids::MemberId;
+use violet_base::peer::MemberLists;
+use violet_base::sorted::CompactSort;
+use violet_base::time::{Duration, Instant};
 
 /// The upper limit of the `replicas` setting.
 pub const REPLICAS_MAX: usize = 7;
@@ -535,7 +535,7 @@ const DOWN_GRACE: Duration = Duration::from_millis(200);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::{Envelope, MemberStatus};
+    use violet_base::peer::{Envelope, MemberStatus};
 
     fn at(millis: u64) -> Instant {
         Instant::from_nanos(millis * 1_000_000)

@@ -34,13 +34,13 @@ pub use output::Buffers;
 pub use tally::Tally;
 pub use users::{Role, Users, UsersError};
 
-use crate::config::{Config, MemcachedOrder, TlsMode, WhenFull};
 use crate::replica::tokens::ItemToken;
 use crate::requests::shared::items::Outcome;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED, Verb};
-use violet_client::{MessageId, Refusal, Status};
+use violet_base::config::{Config, MemcachedOrder, TlsMode, WhenFull};
+use violet_base::time::{Duration, Instant};
+use violet_wire::item::{Command, Expiry, NOT_ACTIVATED, Verb};
+use violet_wire::{MessageId, Refusal, Status};
 
 /// The version reported to memcached clients, which enable features based on it.
 const VERSION: &str = "1.6.0-violet";
@@ -88,7 +88,7 @@ impl Options {
             order: config.connection_order(),
             value_bytes_max: config.item_bytes_max(),
             sheds_value: false,
-            key_bytes_max: violet_client::wire::stream::KEY_BYTES_MAX,
+            key_bytes_max: violet_wire::stream::KEY_BYTES_MAX,
             timeout,
             started,
             pid,

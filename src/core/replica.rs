@@ -34,13 +34,6 @@ mod visible;
 pub mod witness;
 mod write;
 
-use crate::ids::Version;
-use crate::inject::Bugs;
-use crate::log::Entry;
-use crate::storage::digest::{ALL_LEAVES, Digest};
-use crate::storage::retained::RetainedTombstones;
-use crate::storage::{Budget, Cursor, Engine, Intent, Meta, PartitionSize, Scan, Usage, Visitor};
-use crate::time::{Duration, Instant};
 use completeness::Completeness;
 use eviction::Eviction;
 use expiry::Expiry;
@@ -51,7 +44,14 @@ use receipts::Receipts;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use unreplicated::SkipMarks;
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_base::inject::Bugs;
+use violet_base::time::{Duration, Instant};
+use violet_store::log::Entry;
+use violet_store::storage::digest::{ALL_LEAVES, Digest};
+use violet_store::storage::retained::RetainedTombstones;
+use violet_store::storage::{Budget, Cursor, Engine, Intent, Meta, PartitionSize, Scan, Usage, Visitor};
+use violet_wire::Key;
 use witness::Witnesses;
 
 /// This node's share of the data.
@@ -253,7 +253,7 @@ impl Replica {
         }
     }
 
-    /// Compacts one page of a partition; see [`compact`](crate::storage::Engine::compact).
+    /// Compacts one page of a partition; see [`compact`](violet_store::storage::Engine::compact).
     #[must_use]
     pub fn compact(&self, partition: u16, epoch: u64, cursor: Cursor) -> Option<Cursor> {
         self.engine.compact(partition, epoch, cursor)

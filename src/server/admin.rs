@@ -19,10 +19,7 @@ mod transport;
 pub use response::Response;
 pub use transport::Tls;
 
-use crate::config::{Config, TlsMode};
 use crate::credentials::{Credentials, Incident, Role};
-use crate::metrics::Metric;
-use crate::node::Node;
 use access::{Token, Tokens};
 use reader::{Call, Closer, Head, Reader};
 use routes::Routes;
@@ -34,6 +31,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, SystemTime};
 use transport::Transport;
+use violet_base::config::{Config, TlsMode};
+use violet_base::metrics::Metric;
+use violet_core::node::Node;
 
 /// Requests that are answered at once. One may be a profile that takes a minute.
 const THREADS: usize = 3;
@@ -250,12 +250,12 @@ impl AdminState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::Log;
-    use crate::metrics::Metrics;
-    use crate::node::Boot;
     use std::collections::BTreeMap;
     use std::io::{Read, Write};
     use std::net::TcpStream;
+    use violet_base::metrics::Metrics;
+    use violet_core::node::Boot;
+    use violet_store::log::Log;
 
     fn start() -> (Admin, Arc<Node>) {
         let node = node(None);
@@ -268,17 +268,17 @@ mod tests {
             identity: Default::default(),
             client_keys: Vec::new(),
             read_only_keys: Vec::new(),
-            now: crate::time::Instant::ZERO,
+            now: violet_base::time::Instant::ZERO,
             pid: 1,
             seed: 1,
-            cluster_config: crate::peer::greeting::ClusterConfig::new([1; 32], Vec::new()),
+            cluster_config: violet_base::peer::greeting::ClusterConfig::new([1; 32], Vec::new()),
             members: vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()],
             log,
             huge_pages: false,
             sites: BTreeMap::new(),
         };
         let config = Config::default();
-        crate::control::Control::start(&config, &boot, Arc::new(Metrics::default())).node
+        violet_core::control::Control::start(&config, &boot, Arc::new(Metrics::default())).node
     }
 
     fn ask(admin: &Admin, request: &[u8]) -> String {

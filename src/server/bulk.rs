@@ -2,7 +2,7 @@
 //! Invariant: no connection blocks the thread.
 //!
 //! One thread, `v-bulk`, owns the listening socket and all connections. [`answering`] is the server side and [`asking`]
-//! the client side. A connection is a [`pipe`] with its protocol state ([`crate::peer::bulk`]), its current step, and a
+//! the client side. A connection is a [`pipe`] with its protocol state ([`violet_base::peer::bulk`]), its current step, and a
 //! deadline for that step. The controller puts its requests in a bounded channel, and takes their outcomes from another
 //! ([`BulkLine`]); while that is full, no more responses are read. Incoming requests run on this thread, in
 //! [`BulkPlane::answer`], which is off the request path and may be slow.
@@ -22,15 +22,9 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
-use crate::ids::{Generation, MemberId};
-use crate::metrics::{Metric, Sheet};
 use crate::net::acceptor::unproven::SourcePriority;
 use crate::net::acceptor::{ACCEPTS_A_ROUND_MAX, Acceptor};
-use crate::outbox::BulkAsk;
-use crate::peer::bulk::BulkKey;
-use crate::requests::access::Credential;
 use crate::system::clock::Clock;
-use crate::time::{Duration, Instant};
 use answering::Answering;
 use asking::Asking;
 use mio::net::TcpStream;
@@ -43,7 +37,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 pub(super) use streams::Streams;
-use violet_client::Refusal;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::metrics::{Metric, Sheet};
+use violet_base::peer::bulk::BulkKey;
+use violet_base::time::{Duration, Instant};
+use violet_core::outbox::BulkAsk;
+use violet_core::requests::access::Credential;
+use violet_wire::Refusal;
 
 /// The capacity of the request channel from the controller.
 const ASKS_PASSED_ON_MAX: usize = 128;

@@ -16,15 +16,15 @@ pub(crate) use secrets::Role;
 pub use secrets::read_token;
 pub(crate) use status::Status;
 
-use crate::config::{Config, PortConflict};
-use crate::memcached::Users;
-use crate::node::Node;
 use crate::tls::Identity;
 use parking_lot::{Mutex, RwLock};
 use reload::Reloader;
 use secrets::Secrets;
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
+use violet_base::config::{Config, PortConflict};
+use violet_core::memcached::Users;
+use violet_core::node::Node;
 
 /// Why the node cannot be protected as the settings ask.
 #[derive(Debug, thiserror::Error)]

@@ -16,15 +16,10 @@ pub(crate) mod stream_sender;
 pub(crate) mod tcp_clients;
 mod worker;
 
-use crate::config::{Config, Lanes, Switch};
-use crate::metrics::Metrics;
 use crate::net::batch::{Batch, BatchPool};
 use crate::net::own_addresses::OwnAddresses;
 use crate::net::sockets::SendSockets;
 use crate::net::transport::{Means, Receiver, Sender};
-use crate::node::memory;
-use crate::outbox::Outbox;
-use crate::time::Instant;
 use crate::{Clock, cores, join, spawn};
 use alarm::Alarm;
 use channel::JobChannel;
@@ -43,6 +38,11 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use stream_sender::StreamSender;
 use tcp_clients::TcpClients;
+use violet_base::config::{Config, Lanes, Switch};
+use violet_base::metrics::Metrics;
+use violet_base::time::Instant;
+use violet_core::node::memory;
+use violet_core::outbox::Outbox;
 use worker::{Splitter, UdpInput, Worker};
 
 /// How a thread that runs the core reaches those that do its disk I/O, the TCP sockets, and the allowance for buffers.

@@ -20,7 +20,6 @@ mod settings;
 
 pub use error::{ClusterError, NodeDied, NotReady};
 
-use crate::config::{Config, Protocol, Setting, StrictConflict};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use readiness::{Count, Readiness};
@@ -35,9 +34,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use violet_base::config::{Config, Protocol, Setting, StrictConflict};
 use violet_cli_support::aslr::SharedAddresses;
-use violet_client::members::key;
-use violet_client::{Client, Format};
+use violet_client::Client;
+use violet_wire::Format;
+use violet_wire::bulk::key;
 
 /// Prints a line on stderr through the queue, because this thread also watches for signals.
 macro_rules! notice {
@@ -121,7 +122,7 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     // A node that cannot read its key reports that itself.
     if let Ok(cluster_key) = key::read(&files.key) {
         client = client.with_cluster_key(&cluster_key);
-        if config.client_encryption == crate::config::ClientEncryption::Require {
+        if config.client_encryption == violet_base::config::ClientEncryption::Require {
             client = client.with_encryption();
         }
     }

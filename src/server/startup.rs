@@ -14,24 +14,24 @@ pub mod preflight;
 pub(crate) mod resources;
 pub(crate) mod self_test;
 
-use crate::config::{AdminCommands, Config, Durability, ItemConflict, StrictConflict, Switch, Values};
 use crate::credentials::{Credentials, Role};
-use crate::ids::Site;
-use crate::log::{Geometry, Space};
-use crate::node::Boot;
-use crate::node::Identity;
-use crate::node::disk::new_log;
-use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::greeting::ClusterConfig;
 use crate::persistence::data;
-use crate::time::Instant;
 use rand::TryRng;
 use rand::rngs::{SysError, SysRng};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
+use violet_base::config::{AdminCommands, Config, Durability, ItemConflict, StrictConflict, Switch, Values};
+use violet_base::ids::Site;
+use violet_base::peer::greeting::ClusterConfig;
+use violet_base::time::Instant;
 use violet_client::servers::{self, Family, ServersError};
+use violet_core::node::Boot;
+use violet_core::node::Identity;
+use violet_core::node::disk::new_log;
+use violet_core::node::metadata::persisted_state::PersistedState;
+use violet_store::log::{Geometry, Space};
 
 /// The log buffer's share of memory (one part in this many), and its bounds in bytes.
 const LOG_SHARE: usize = 16;

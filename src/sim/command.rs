@@ -1,19 +1,19 @@
 //! The command line of the simulator: its flags, what they mean, and the command that repeats a run.
 
 use crate::Bugs;
-use crate::config::Consistency;
 use crate::faults::features::Draw;
 use crate::faults::profile::FaultProfile;
 use crate::faults::size::Size;
-use crate::log::Geometry;
 use crate::runs::swarm::{Options, Run};
-use crate::time::Duration;
 use crate::world::host::Hold;
 use crate::world::timeline::Timeline;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use violet_base::config::Consistency;
+use violet_base::time::Duration;
+use violet_store::log::Geometry;
 
 /// What a command line asks for.
 #[derive(Clone, Debug)]

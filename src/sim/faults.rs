@@ -13,10 +13,10 @@ pub mod strict;
 pub use network::LONG_PARTITION;
 
 use crate::faults::profile::{FaultProfile, Variant};
-use crate::sorted::CompactSort;
-use crate::time::{Duration, Instant};
 use crate::world::World;
 use crate::world::host::{DiskState, Host, ReadFaults, State};
+use violet_base::sorted::CompactSort;
+use violet_base::time::{Duration, Instant};
 use violet_link::Rng;
 
 /// A fault or an operator action that is applied to the simulated world.

@@ -22,9 +22,5 @@ pub mod world;
 pub use violet_base::inject::Bugs;
 pub use violet_store::simulated::{disk, segment_disk};
 
-use violet_base::{config, ids, inject, limits, metrics, peer, sorted, sync, time};
-use violet_core::{cluster, control, memcached, node, outbox, replica, requests};
-use violet_store::{backup, log, storage};
-
 /// Whether the compiler has fully optimised this crate. A plain release build saves that time.
 pub const IS_OPTIMISED: bool = !matches!(env!("VIOLET_SIM_OPT_LEVEL").as_bytes(), b"0" | b"1");

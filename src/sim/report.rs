@@ -16,10 +16,10 @@ use crate::checks::oracle::UsageTotals;
 use crate::command;
 use crate::faults::Tally;
 use crate::runs::swarm::{Options, Run};
-use crate::sorted::CompactSort;
-use crate::time::Duration;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use violet_base::sorted::CompactSort;
+use violet_base::time::Duration;
 use violet_link::{Cause, Counts};
 
 /// Stories of one failed run that are printed.

@@ -9,5 +9,3 @@ pub mod backup;
 pub mod log;
 pub mod simulated;
 pub mod storage;
-
-use violet_base::{ids, inject, sorted, sync, time};

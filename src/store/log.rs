@@ -61,13 +61,13 @@ pub use superseded::Superseded;
 pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
 pub use writer::{Outcome, Task, Times, Writer};
 
-use crate::ids::RequestKey;
-use crate::sync::Mutex;
 use buffer::{Batch, Buffer, Source};
 use quarantine::{Extent, Quarantine};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use sync::SyncState;
-use violet_client::Key;
+use violet_base::ids::RequestKey;
+use violet_base::sync::Mutex;
+use violet_wire::Key;
 
 /// Records in memory carry their epoch in six bits.
 pub const EPOCHS_MAX: u64 = 64;

@@ -15,14 +15,14 @@ mod tombstone;
 pub use cold::ColdValue;
 pub use tombstone::{Tombstone, expiry_of};
 
-use crate::ids::{Form, RequestKey, Version};
 use crate::log::SegmentBytes;
 use digest::Digest;
 use siblings::Siblings;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_wire::{Key, Value};
 
 /// Keys that one call of [`Engine::prefetch`] covers. More would not fit the L1 cache.
 pub const PREFETCH_KEYS_MAX: usize = 64;

@@ -37,12 +37,12 @@ use serde::{Deserialize, Serialize};
 pub use self::arguments::EndureArguments;
 use self::network::{Layout, Network};
 use self::trial::{Figure, Trial};
-use crate::machine;
-use crate::report::Preamble;
 use crate::servers::nodes::{Nodes, Recipe};
 use crate::session::cluster::{Finding, StageResult};
-use crate::tally::TallyRecord;
-use crate::values::Random;
+use violet_measure::machine;
+use violet_measure::report::Preamble;
+use violet_measure::tally::TallyRecord;
+use violet_measure::values::Random;
 use violet_results::table::Table;
 
 /// One scenario.

@@ -1,7 +1,7 @@
 //! The settings that depend on record format 2, and their conflicts.
 
 use super::{AdminCommands, Config, Consistency, MemcachedOrder, RecordFormat, Switch, Values, WhenFull};
-use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use violet_wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// An unsupported combination of settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -11,7 +11,7 @@ use crate::sync::RwLock;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::wire::cipher::{Cipher, Secret, TAG_BYTES};
+use violet_wire::cipher::{Cipher, Secret, TAG_BYTES};
 
 /// A key encrypts 2^20 frames. For frames of up to 64 KiB that is a quarter of the 256 GiB after which rustls rekeys. Only members
 /// of 0.2.0 get longer ones, of up to 1 MiB.

@@ -1,11 +1,11 @@
-//! Codecs for the fields that only peer frames have. The shared ones are in [`violet_client::members::fields`].
+//! Codecs for the fields that only peer frames have. The shared ones are in [`violet_wire::bulk::fields`].
 
 use super::message::Write;
 use crate::ids::{Form, RequestKey};
-pub(super) use violet_client::members::fields::{
+pub(super) use violet_wire::bulk::fields::{
     Reader, push_address, push_content, push_key, push_members, push_u64, push_value, push_version,
 };
-use violet_client::wire::session::SessionId;
+use violet_wire::session::SessionId;
 
 pub(super) fn push_write(out: &mut Vec<u8>, write: &Write<'_>) {
     push_version(out, write.version);

@@ -19,8 +19,8 @@ pub use answered::{ANSWERED_MAX, Answered};
 pub use group::{Fallback, GroupEntry, GroupOutcome};
 pub use lists::{MemberLists, Roots};
 use std::net::SocketAddr;
-use violet_client::wire::session::SessionId;
-use violet_client::wire::{Format, Key, MessageId, Status, Value};
+use violet_wire::session::SessionId;
+use violet_wire::{Format, Key, MessageId, Status, Value};
 
 /// How to reach the client of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

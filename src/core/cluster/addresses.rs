@@ -6,8 +6,8 @@
 //! A datagram from a member's address must be a frame. A raw reply is also a valid raw request, so two nodes could
 //! otherwise loop, and status 5 would read as WIPEOUT.
 
-use crate::sorted::CompactSort;
 use std::net::{SocketAddr, SocketAddrV4};
+use violet_base::sorted::CompactSort;
 
 /// The size of the Bloom filter in 64-bit words. With 100 members, its false positive rate is 5%.
 const FILTER_WORDS: usize = 32;

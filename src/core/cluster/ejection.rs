@@ -4,7 +4,7 @@
 //! stops serving before it advertises its ejection, and only then do peers leave it out of the holders.
 //!
 //! 1. Each coordinator tracks its peers' share of late replies ([`Lateness`]). A peer whose share stays too high for
-//!    `LATE_FOR` is *accused*, by a [probe](crate::peer::Message::Probe) every [`PROBE_EVERY`]. A node that finds many peers
+//!    `LATE_FOR` is *accused*, by a [probe](violet_base::peer::Message::Probe) every [`PROBE_EVERY`]. A node that finds many peers
 //!    slow, or many links lossy, accuses none.
 //! 2. A member with enough accusers ejects itself: it stops serving and coordinating, and forwards its clients' requests.
 //!    Fallback replicas take its writes and deliver the hints immediately, so it stays nearly current.
@@ -16,8 +16,8 @@
 //! At most one member in `EJECTED_SHARE` is ejected, and none while a member is down: a slow replica is better than none.
 
 use super::{ClusterView, MemberState, Peer};
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use violet_base::time::{Duration, Instant};
 
 /// The fixed-point scale of the share of late replies.
 const ONE: u32 = 1 << 16;
@@ -262,9 +262,9 @@ mod tests {
     use super::super::layout::{Layout, Layouts};
     use super::super::{Member, Peer};
     use super::*;
-    use crate::ids::MemberId;
-    use crate::peer::MemberStatus;
     use std::sync::Arc;
+    use violet_base::ids::MemberId;
+    use violet_base::peer::MemberStatus;
 
     /// This node has index 0.
     fn view(count: u16) -> ClusterView {

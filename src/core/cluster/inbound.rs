@@ -5,10 +5,10 @@
 //! Delay is measured against the sender's fastest frames, and is stale above `stale-after-ms`.
 
 use super::peer::FrameLane;
-use crate::ids::Generation;
-use crate::peer::TEST_SEQUENCE_BIT;
-use crate::peer::stream::STREAM_SEQUENCE_BIT;
-use crate::time::{Duration, Instant};
+use violet_base::ids::Generation;
+use violet_base::peer::TEST_SEQUENCE_BIT;
+use violet_base::peer::stream::STREAM_SEQUENCE_BIT;
+use violet_base::time::{Duration, Instant};
 
 /// The size of the anti-replay window in 64-bit words. Frames are reordered by thousands when a sender thread is
 /// preempted after numbering some.

@@ -22,7 +22,7 @@
 //! for an hour, and for `await-members-s` it does not reply "no such key" in partitions that only they held.
 
 use super::ClusterView;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The most members that a node monitors. In a larger cluster they are a sample.
 const MONITORED_MAX: usize = 31;
@@ -198,9 +198,9 @@ mod tests {
     use super::super::layout::{Layout, Layouts};
     use super::super::{Member, MemberState, Peer};
     use super::*;
-    use crate::ids::{Generation, MemberId};
-    use crate::peer::Envelope;
     use std::sync::Arc;
+    use violet_base::ids::{Generation, MemberId};
+    use violet_base::peer::Envelope;
 
     const SUSPECT_AFTER: Duration = Duration::from_millis(350);
 

@@ -17,12 +17,12 @@
 use super::REPLICAS_MAX;
 use super::placement::PartitionTable;
 use super::tables::Inputs;
-use crate::ids::MemberId;
-use crate::peer::MemberStatus;
-use crate::sorted::{VecMap, VecSet};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
+use violet_base::ids::MemberId;
+use violet_base::peer::MemberStatus;
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// The limit on previous layouts, and on retired ones. It is reached only if membership changes faster than partitions sync.
 /// Intermediate previous layouts, which never finished syncing, are then dropped.
@@ -64,7 +64,7 @@ impl Layout {
         Self::on_sites(ids, &VecMap::new(), replicas, partitions_log2)
     }
 
-    /// The layout of these members, of which some are on sites ([`crate::ids::Site::number`]).
+    /// The layout of these members, of which some are on sites ([`violet_base::ids::Site::number`]).
     #[must_use]
     pub fn on_sites(
         ids: VecSet<MemberId>,

@@ -2,10 +2,10 @@
 //!
 //! Invariant: a sender counts as running only after it has echoed a nonce of this process. This module sends nothing.
 
-use crate::ids::{Generation, MemberId};
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::time::{Duration, Instant};
 
 /// The least time between two challenges, or two corrections, to one sender.
 const CHALLENGE_EVERY: Duration = Duration::from_millis(100);

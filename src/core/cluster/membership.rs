@@ -40,10 +40,6 @@ mod timers;
 mod world;
 
 use super::MemberState;
-use crate::config::GossipPreset;
-use crate::ids::{Generation, MemberId};
-use crate::sorted::VecMap;
-use crate::time::{Duration, Instant};
 use compare::{Body, Comparison, KIND_FOCA};
 use foca::{Codec, Foca, Member, PostcardCodec, State, Timer};
 use foca_runtime::FocaRuntime;
@@ -55,6 +51,10 @@ use rand::{RngExt, SeedableRng};
 pub use roster::{Known, LEFT_LISTED_FOR, LEFT_LISTED_MAX, ListingReason};
 use std::net::SocketAddr;
 use timers::{Timers, Waiting};
+use violet_base::config::GossipPreset;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::sorted::VecMap;
+use violet_base::time::{Duration, Instant};
 
 /// A seed that was not heard yet counts as alive for this long after the start.
 const SEED_GRACE: Duration = Duration::from_secs(5);

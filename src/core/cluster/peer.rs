@@ -14,19 +14,19 @@ use super::ejection::Lateness;
 use super::inbound::Inbound;
 use super::link::{Flow, Relay};
 use super::reachability::Reachability;
-use crate::ids::{Generation, Site, Token, Version};
-use crate::metrics::Metric;
-use crate::peer::message::ANSWERED_MAX;
-use crate::peer::progress::Impairment;
-use crate::peer::stream::STREAM_SEQUENCE_BIT;
-use crate::peer::{Answered, Envelope, MemberStatus, TEST_SEQUENCE_BIT};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant, TailDuration, UsualDuration};
 use crossbeam_utils::CachePadded;
 use crossbeam_utils::atomic::AtomicCell;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use violet_base::atomics::store_if_changed;
+use violet_base::ids::{Generation, Site, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::message::ANSWERED_MAX;
+use violet_base::peer::progress::Impairment;
+use violet_base::peer::stream::STREAM_SEQUENCE_BIT;
+use violet_base::peer::{Answered, Envelope, MemberStatus, TEST_SEQUENCE_BIT};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant, TailDuration, UsualDuration};
 
 /// Anti-entropy, which runs every ten seconds, has seen a returning member's data within this time.
 const BACK_AFTER: Duration = Duration::from_secs(30);

@@ -4,9 +4,9 @@
 //! that it receives. Invariant: a peer is deaf only after it kept sending while several pings went unanswered, and it
 //! cannot finish a catch-up with this node until it has replied again.
 
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_base::atomics::store_if_changed;
+use violet_base::time::{Duration, Instant};
 
 /// Whether this node's frames reach one peer.
 #[derive(Debug, Default)]

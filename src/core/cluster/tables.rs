@@ -3,10 +3,10 @@
 //! All members need a new table at the same time. On a shared machine, computing it at once would look like a pause.
 
 use super::placement::{Builder, PartitionTable};
-use crate::time::{Duration, Instant};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use violet_base::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The interval between two slices of a table's incremental computation.

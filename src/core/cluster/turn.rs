@@ -1,9 +1,9 @@
 //! The context of one sans-IO step: a datagram, a deadline or a tick. Invariant: time and view are fixed for the step.
 
 use super::ClusterView;
-use crate::ids::MemberId;
 use crate::outbox::Outbox;
-use crate::time::{Duration, Instant};
+use violet_base::ids::MemberId;
+use violet_base::time::{Duration, Instant};
 
 /// The inputs and the output buffer of a handler.
 #[derive(Debug)]

@@ -6,14 +6,14 @@
 //! The greeting has a `heartbeat` line, which older releases ignore.
 
 use super::id_negotiation::ASKS_PER_ROUND_MAX;
-use crate::config::Config;
-use crate::ids::MemberId;
 use crate::node::Boot;
 use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::greeting::{ClusterConfig, Greeting};
-use crate::sorted::VecSet;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use violet_base::config::Config;
+use violet_base::ids::MemberId;
+use violet_base::peer::greeting::{ClusterConfig, Greeting};
+use violet_base::sorted::VecSet;
+use violet_base::time::{Duration, Instant};
 
 /// A quarter of the lowest `forget-after-ms`, so that a lost heartbeat causes no removal.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);

@@ -11,18 +11,18 @@
 //! [`super::duplicates`] repeats the check at run time.
 
 use crate::cluster::layout::replicas_in;
-use crate::config::{Config, Consistency, GossipPreset};
-use crate::ids::{Generation, MemberId};
-use crate::inject::Bugs;
 use crate::node::Boot;
 use crate::node::Identity;
 use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::OWN_IDS_SINCE;
-use crate::peer::greeting::{ClusterConfig, Greeting, IdMode, IdReport};
-use crate::sorted::VecSet;
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use violet_base::config::{Config, Consistency, GossipPreset};
+use violet_base::ids::{Generation, MemberId};
+use violet_base::inject::Bugs;
+use violet_base::peer::OWN_IDS_SINCE;
+use violet_base::peer::greeting::{ClusterConfig, Greeting, IdMode, IdReport};
+use violet_base::sorted::VecSet;
+use violet_base::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The interval between rounds of requests, and the most addresses asked in one.
@@ -315,7 +315,7 @@ impl IdNegotiation {
     }
 
     fn injected(&self) -> Bugs {
-        if crate::inject::IS_ENABLED { self.bugs } else { Bugs::default() }
+        if violet_base::inject::IS_ENABLED { self.bugs } else { Bugs::default() }
     }
 }
 

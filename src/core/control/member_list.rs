@@ -11,13 +11,13 @@ use super::Control;
 use crate::cluster::MemberState;
 use crate::cluster::layout::Layout;
 use crate::cluster::membership::{Known, ListingReason, Name};
-use crate::ids::{Generation, MemberId};
 use crate::node::metadata::identity::{Departure, StoredIdentity};
 use crate::node::metadata::persisted_state::{FORMER_MEMBERS_SINCE, PersistedState};
-use crate::peer::greeting::IdMode;
-use crate::sorted::{CompactSort, VecMap, VecSet};
-use crate::time::Instant;
 use std::cmp::Reverse;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::peer::greeting::IdMode;
+use violet_base::sorted::{CompactSort, VecMap, VecSet};
+use violet_base::time::Instant;
 
 /// The most member tombstones persisted, the newest first. Gossip keeps the others until all members stop at once.
 pub(super) const FORGOTTEN_MAX: usize = 256;

@@ -9,8 +9,8 @@
 //! detect pauses and isolation, keep their interval.
 
 use super::TICK_EVERY;
-use crate::time::{Duration, Instant};
 use std::ops::RangeInclusive;
+use violet_base::time::{Duration, Instant};
 
 /// The interval of light ticks. Gossip wakes the controller as often.
 const LIGHT_EVERY: Duration = Duration::from_millis(100);

@@ -6,11 +6,11 @@ use super::member_list::{FORGOTTEN_MAX, FORMER_MAX};
 use super::twins::{NOTICE_INTERVAL_MIN, NOTICES_MAX, Notices};
 use super::*;
 use crate::cluster::membership::{LEFT_LISTED_FOR, LEFT_LISTED_MAX, ListingReason};
-use crate::metrics::Metrics;
 use crate::node::metadata::identity::StoredIdentity;
 use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::greeting::{ClusterConfig, Greeting, IdReport};
 use std::collections::{BTreeMap, BTreeSet};
+use violet_base::metrics::Metrics;
+use violet_base::peer::greeting::{ClusterConfig, Greeting, IdReport};
 
 const BEGIN: Instant = Instant::from_nanos(1_800_000_000_000_000_000);
 

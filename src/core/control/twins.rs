@@ -10,11 +10,11 @@
 
 use super::Control;
 use crate::cluster::{Member, MemberState};
-use crate::ids::Generation;
 use crate::outbox::Outbox;
-use crate::peer::greeting::{Greeting, IdReport};
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use violet_base::ids::Generation;
+use violet_base::peer::greeting::{Greeting, IdReport};
+use violet_base::time::{Duration, Instant};
 
 /// A losing twin that is in contact with members exits after this many notices.
 pub(super) const NOTICES_MAX: u32 = 15;

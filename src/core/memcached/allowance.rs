@@ -4,7 +4,7 @@
 
 use super::output::OUTPUT_BYTES_MAX;
 use super::window::PARALLEL_BYTES_MAX;
-use crate::sorted::CompactSort;
+use violet_base::sorted::CompactSort;
 
 /// A buffer above this size counts as large, and needs [`BufferAllowance::Ample`].
 const MEDIUM_BYTES_MAX: usize = 128 * 1024;

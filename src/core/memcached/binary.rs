@@ -8,8 +8,8 @@ use super::{
     Action, Options, Outcome, Parsed, READ_ONLY, State, Step, VERSION, expiry_of, flush_refusal, server_error,
 };
 use crate::replica::tokens::ItemToken;
-use violet_client::wire::item::{CONFLICT, Command, NAME_BYTES_MAX, Verb, number_of};
-use violet_client::{Status, Value};
+use violet_wire::item::{CONFLICT, Command, NAME_BYTES_MAX, Verb, number_of};
+use violet_wire::{Status, Value};
 
 /// The first byte of a request.
 pub(super) const REQUEST: u8 = 0x80;

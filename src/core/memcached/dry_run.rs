@@ -2,11 +2,11 @@
 
 use super::login::{self, Login, Verdict};
 use super::{Action, Options, Outcome, Role, State, Style, Users, meta, parse, read_only};
-use crate::config::Config;
-use crate::time::Instant;
 use std::sync::Arc;
-use violet_client::Status;
-use violet_client::wire::item::{CONFLICT, Reply, key_of};
+use violet_base::config::Config;
+use violet_base::time::Instant;
+use violet_wire::Status;
+use violet_wire::item::{CONFLICT, Reply, key_of};
 
 /// Parses the input of one connection as it arrives in chunks of this length. Returns its commands, and the replies that
 /// several outcomes of each would give.

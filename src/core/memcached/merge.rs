@@ -8,8 +8,8 @@
 
 use crate::replica::numbers::token_of;
 use crate::requests::shared::items::encoded;
-use violet_client::Value;
-use violet_client::wire::item::{Command, Expiry, Reply, Verb, number_of};
+use violet_wire::Value;
+use violet_wire::item::{Command, Expiry, Reply, Verb, number_of};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A command whose reply comes from an earlier slot's request.

@@ -9,8 +9,8 @@ use crate::replica::tokens::{ID_MAX, ItemToken};
 use crate::requests::op::Extension;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use violet_client::wire::item::{CONFLICT, Command, Expiry, NAME_BYTES_MAX, Reply, Verb, number_of};
-use violet_client::{Status, Value};
+use violet_wire::item::{CONFLICT, Command, Expiry, NAME_BYTES_MAX, Reply, Verb, number_of};
+use violet_wire::{Status, Value};
 
 /// The longest opaque token, with its flag.
 const OPAQUE_BYTES_MAX: usize = 32;

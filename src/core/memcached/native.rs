@@ -1,24 +1,24 @@
-//! The dialect of [client streams](violet_client::wire::stream): native item commands, with optional MACs or encryption.
+//! The dialect of [client streams](violet_wire::stream): native item commands, with optional MACs or encryption.
 //!
 //! Invariant: a write keeps its client's ID and starts only before its deadline, so a retry on another stream or node executes at most once.
 
 use super::pipeline::Pipeline;
 use super::{Action, Options, Outcome, Parsed, State, Step, Style};
 use crate::cluster::Turn;
-use crate::metrics::Metric;
 use crate::requests::access::{AcceptedKey, Access, Credential, Permission};
 use crate::requests::op::is_extended;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use violet_client::wire::MESSAGE_ID_BYTES;
-use violet_client::wire::cipher::TAG_BYTES;
-use violet_client::wire::item::{Command, Verb};
-use violet_client::wire::stream::{
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_wire::MESSAGE_ID_BYTES;
+use violet_wire::cipher::TAG_BYTES;
+use violet_wire::item::{Command, Verb};
+use violet_wire::stream::{
     self, Direction, Encryption, Greeting, Nonce, OPENING_BYTES, OPENING_LENGTH, OVERHEAD_BYTES_MAX,
     REQUEST_HEAD_BYTES, Signer,
 };
-use violet_client::{MessageId, Refusal, Status};
+use violet_wire::{MessageId, Refusal, Status};
 
 /// The state of one stream.
 #[derive(Debug)]

@@ -3,10 +3,10 @@
 //! Commands start in the order of the stream, so one that waits holds back all later ones. Invariant: under every setting,
 //! a write overlaps no other request for its key.
 
-use crate::config::MemcachedOrder;
-use crate::time::Instant;
-use violet_client::Key;
-use violet_client::wire::item::{Command, Expiry, Verb};
+use violet_base::config::MemcachedOrder;
+use violet_base::time::Instant;
+use violet_wire::Key;
+use violet_wire::item::{Command, Expiry, Verb};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What a request does to which key.

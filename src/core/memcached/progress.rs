@@ -2,7 +2,7 @@
 //!
 //! Invariant: progress is cumulative, so the size of single reads and writes does not matter.
 
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The slowest transfer that counts as progress.
 const BYTES_PER_SECOND_MIN: u64 = 16 * 1024;

@@ -4,7 +4,7 @@
 
 use super::statistics::Topic;
 use super::{Action, READ_ONLY, Step, Style};
-use violet_client::wire::item::Verb;
+use violet_wire::item::Verb;
 
 /// Replaces an action that could change anything by a refusal.
 #[inline(never)]

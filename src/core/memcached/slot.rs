@@ -5,9 +5,9 @@ use super::arena::{Arena, Kept, Mark};
 use super::merge::Merged;
 use super::order::Access;
 use super::transaction::{Answer, Transaction};
-use crate::time::{Duration, Instant};
-use violet_client::wire::item::{Command, Verb};
-use violet_client::{Format, MessageId, Status, Value};
+use violet_base::time::{Duration, Instant};
+use violet_wire::item::{Command, Verb};
+use violet_wire::{Format, MessageId, Status, Value};
 
 /// How much of its timeout a command has used.
 #[derive(Clone, Copy, Debug, Default)]

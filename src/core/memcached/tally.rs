@@ -1,9 +1,9 @@
 //! Which counter of memcached's statistics a finished command adds to.
 
-use crate::metrics::Metric;
 use crate::outbox::Outbox;
-use violet_client::Status;
-use violet_client::wire::item::{CONFLICT, Verb};
+use violet_base::metrics::Metric;
+use violet_wire::Status;
+use violet_wire::item::{CONFLICT, Verb};
 
 /// Commands that have ended with the same result.
 #[derive(Clone, Copy, Debug, Default)]

@@ -10,8 +10,8 @@ use super::{
 use crate::replica::tokens::ItemToken;
 use memchr::{memchr, memchr2};
 use smallvec::SmallVec;
-use violet_client::wire::item::{CONFLICT, Command, Expiry, NAME_BYTES_MAX, Verb, number_of};
-use violet_client::{Status, Value};
+use violet_wire::item::{CONFLICT, Command, Expiry, NAME_BYTES_MAX, Verb, number_of};
+use violet_wire::{Status, Value};
 
 /// The longest line, except for those that list keys.
 pub(super) const LINE_BYTES_MAX: usize = 2_048;

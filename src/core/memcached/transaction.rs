@@ -9,9 +9,9 @@ use super::{CONTENDED, Outcome, ttl_ms_of};
 use crate::replica::tokens::ItemToken;
 use crate::requests::op::Extension;
 use crate::requests::shared::items::encoded;
-use crate::time::Instant;
-use violet_client::Status;
-use violet_client::wire::item::{CONFLICT, Command, Expiry, Reply, Verb};
+use violet_base::time::Instant;
+use violet_wire::Status;
+use violet_wire::item::{CONFLICT, Command, Expiry, Reply, Verb};
 
 /// A transaction gives up after this many writes of others have come between its read and its claim.
 const CONFLICTS_MAX: u8 = 32;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only hashes are kept, a check takes the same time whichever entry matches, and no error repeats a line's text.
 
-use crate::sync::RwLock;
+use violet_base::sync::RwLock;
 
 /// The most removed passwords that [`Users::is_login`] still recognises.
 const REMOVED_MAX: usize = 64;

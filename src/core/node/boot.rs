@@ -1,14 +1,14 @@
 //! What a process is given when it starts.
 
-use crate::config::Config;
-use crate::ids::{Generation, MemberId, Site};
-use crate::log::Log;
-use crate::peer::greeting::{ClusterConfig, IdMode};
-use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use violet_client::AccessKey;
+use violet_base::config::Config;
+use violet_base::ids::{Generation, MemberId, Site};
+use violet_base::peer::greeting::{ClusterConfig, IdMode};
+use violet_base::time::Instant;
+use violet_store::log::Log;
+use violet_wire::AccessKey;
 
 /// The startup inputs of a process.
 #[derive(Clone, Debug)]

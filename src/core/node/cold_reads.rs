@@ -5,12 +5,12 @@
 use super::Node;
 use super::frames::Delay;
 use crate::cluster::Turn;
-use crate::metrics::Metric;
 use crate::outbox::{ColdRead, Outbox};
-use crate::peer::Message;
 use crate::requests::scan::Scanner;
 use crate::requests::shared::cold::{Parked, ParkedFrame, WAITERS_MAX};
-use crate::time::Instant;
+use violet_base::metrics::Metric;
+use violet_base::peer::Message;
+use violet_base::time::Instant;
 
 /// The reads that a driver should queue: one for every waiter, and as many that nobody waits for.
 pub const COLD_READS_MAX: usize = 2 * WAITERS_MAX;

@@ -3,11 +3,11 @@
 mod local_delay;
 
 use crate::cluster::ClusterView;
-use crate::time::{Duration, Instant};
 use arc_swap::{ArcSwap, Guard};
 use local_delay::LocalDelay;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_base::time::{Duration, Instant};
 
 /// The interval of periodic maintenance.
 pub(super) const TICK_EVERY: Duration = Duration::from_millis(100);

@@ -3,16 +3,8 @@
 use super::boot::Boot;
 use super::current_view::CurrentView;
 use super::memory::{self, RECORDS_SHARE};
-use crate::backup::Buffers;
-use crate::clock::HybridClock;
 use crate::cluster::ClusterView;
 use crate::cluster::link::Link;
-use crate::config::{Config, Consistency, WhenFull};
-use crate::events::Recent;
-use crate::ids::MemberId;
-use crate::log::Log;
-use crate::metrics::Metrics;
-use crate::peer::FrameKey;
 use crate::replica::Replica;
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::eviction::Eviction;
@@ -31,12 +23,20 @@ use crate::requests::scan::Scans;
 use crate::requests::strict::Strict;
 use crate::requests::strict::ramcloud::RamCloud;
 use crate::requests::{Parts, Protocol, RequestContext, Requests, Settings};
-use crate::storage::chunks::Chunks;
-use crate::storage::ram::{Ram, Tiered};
-use crate::storage::{Budget, Engine};
-use crate::sync::Mutex;
-use crate::time::Duration;
 use std::sync::Arc;
+use violet_base::clock::HybridClock;
+use violet_base::config::{Config, Consistency, WhenFull};
+use violet_base::events::Recent;
+use violet_base::ids::MemberId;
+use violet_base::metrics::Metrics;
+use violet_base::peer::FrameKey;
+use violet_base::sync::Mutex;
+use violet_base::time::Duration;
+use violet_store::backup::Buffers;
+use violet_store::log::Log;
+use violet_store::storage::chunks::Chunks;
+use violet_store::storage::ram::{Ram, Tiered};
+use violet_store::storage::{Budget, Engine};
 
 /// The handles from which each component clones those that it needs. It exists only while a node is built.
 pub(super) struct Foundation {

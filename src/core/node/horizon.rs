@@ -4,10 +4,10 @@ use super::boot::Boot;
 use super::foundation::Foundation;
 use crate::replica::Replica;
 use crate::replica::state::ReplicaStates;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::time::{Duration, Instant};
 
 /// How long the GC horizon stays where a returning node was told it is: until its comparisons take over.
 const HORIZON_HELD_FOR: Duration = Duration::from_secs(5);

@@ -3,15 +3,15 @@
 
 use super::foundation::Foundation;
 use super::memory::RECORDS_SHARE;
-use crate::config::Config;
-use crate::log::{self, Loan, Log, SEGMENT_BYTES, Writer};
 use crate::replica::Replica;
-use crate::storage::chunks::CHUNK_BYTES;
-use crate::storage::{Budget, Usage};
-use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::members::room::{Demand, Room, Space};
+use violet_base::config::Config;
+use violet_base::time::Instant;
+use violet_store::log::{self, Loan, Log, SEGMENT_BYTES, Writer};
+use violet_store::storage::chunks::CHUNK_BYTES;
+use violet_store::storage::{Budget, Usage};
+use violet_wire::bulk::room::{Demand, Room, Space};
 
 /// The overhead of a log entry, excluding key and value.
 pub(super) const ENTRY_BYTES: usize = 48;

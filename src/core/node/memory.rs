@@ -4,7 +4,7 @@
 //! `job-batches` and `batch-datagrams` is taken from the data's budget. See "Memory budget" in
 //! docs/internals/storage.md.
 
-use crate::config::{Config, OrAuto, Switch, TlsMode, Values};
+use violet_base::config::{Config, OrAuto, Switch, TlsMode, Values};
 
 const MIB: usize = 1024 * 1024;
 /// The stack, outbox and allocator heap of a worker under load.

@@ -13,18 +13,18 @@ use super::local_capacity::LocalCapacity;
 use super::member_reports::MemberReports;
 use super::metadata::Metadata;
 use super::refusal::Shortfall;
-use crate::clock::HybridClock;
 use crate::cluster::ClusterView;
 use crate::cluster::layout::Layout;
-use crate::config::Config;
-use crate::ids::MemberId;
-use crate::peer::notice::Report;
 use crate::replica::Replica;
 use crate::replica::state::ReplicaStates;
-use crate::sync::Mutex;
 use standby::JoinCheck;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use violet_base::clock::HybridClock;
+use violet_base::config::Config;
+use violet_base::ids::MemberId;
+use violet_base::peer::notice::Report;
+use violet_base::sync::Mutex;
 
 /// A plan may fill a node to this percentage of its capacity. The rest covers estimation error.
 const FILL_PERCENT_MAX: u64 = 95;

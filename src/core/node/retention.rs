@@ -1,4 +1,4 @@
-//! Decides for which absent members tombstones are [retained](crate::storage::retained), and logs them. See "Retained tombstones" in
+//! Decides for which absent members tombstones are [retained](violet_store::storage::retained), and logs them. See "Retained tombstones" in
 //! docs/internals/repair.md.
 //!
 //! Invariant: a member's window opens before tombstone GC passes its departure. It stays open, also after `forget`, until the member and
@@ -11,26 +11,26 @@ mod windows;
 use super::foundation::Foundation;
 use super::member_reports::MemberReports;
 use super::metadata::{Metadata, is_back};
-use crate::clock::HybridClock;
 use crate::cluster::Turn;
 use crate::cluster::link::Link;
-use crate::config::Config;
-use crate::ids::MemberId;
-use crate::log::Entry;
-use crate::metrics::Metric;
-use crate::peer::RETAINED_TOMBSTONES_SINCE;
 use crate::replica::Replica;
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::receipts::annex_of;
 use crate::replica::reconcile::DEPARTURE_MARGIN;
 use crate::replica::state::ReplicaStates;
-use crate::sorted::VecMap;
-use crate::storage::retained::{Page, Scope};
-use crate::storage::running_checksum::Checkpoint;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use violet_base::clock::HybridClock;
+use violet_base::config::Config;
+use violet_base::ids::MemberId;
+use violet_base::metrics::Metric;
+use violet_base::peer::RETAINED_TOMBSTONES_SINCE;
+use violet_base::sorted::VecMap;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::log::Entry;
+use violet_store::storage::retained::{Page, Scope};
+use violet_store::storage::running_checksum::Checkpoint;
 use windows::Windows;
 
 /// A window lasts this many times [`Metadata::absence_max`], which is a week by default.

@@ -1,4 +1,4 @@
-//! Tombstone GC and hint expiry. Ages are measured in cluster time ([`crate::clock`]).
+//! Tombstone GC and hint expiry. Ages are measured in cluster time ([`violet_base::clock`]).
 //!
 //! See "Tombstone GC" in docs/internals/repair.md for the conditions.
 //!
@@ -14,24 +14,24 @@ use super::foundation::Foundation;
 use super::horizon::Horizon;
 use super::member_reports::MemberReports;
 use super::metadata::{Metadata, is_back};
-use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{Member, MemberState, Turn};
-use crate::config::Config;
-use crate::ids::MemberId;
-use crate::metrics::{Metric, Metrics};
-use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE};
 use crate::replica::Replica;
 use crate::replica::anti_entropy::AntiEntropy;
 use crate::replica::reclaim::Horizons;
 use crate::replica::reconcile::{COLLECTING_WITHIN, DEPARTURE_MARGIN, Reconciler};
 use crate::replica::state::ReplicaStates;
 use crate::requests::Requests;
-use crate::sorted::VecMap;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use acknowledgements::Acknowledgements;
 use std::sync::Arc;
+use violet_base::clock::HybridClock;
+use violet_base::config::Config;
+use violet_base::ids::MemberId;
+use violet_base::metrics::{Metric, Metrics};
+use violet_base::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE};
+use violet_base::sorted::VecMap;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// The minimum age at which a delete's tombstone is reclaimed. A cache's refresh and a witnessed write can get a
 /// version that is seconds old.

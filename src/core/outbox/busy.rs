@@ -3,8 +3,8 @@
 //! The time is on the thread's own sheet of counters, so a handler writes no shared cache line for it.
 
 use super::Outbox;
-use crate::time::Instant;
 use std::ops::{Deref, DerefMut};
+use violet_base::time::Instant;
 
 /// The outbox of a running handler. The handler ends when this is dropped, also by a panic.
 pub(crate) struct Busy<'a>(&'a mut Outbox);

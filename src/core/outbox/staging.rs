@@ -3,9 +3,9 @@
 //! A staged message is an entry of the outbox like any other, so it can wait for an fsync before it joins a bundle.
 
 use super::{Destination, Lane, Outbox};
-use crate::ids::{MemberId, OwnAddress};
 use std::cell::Cell;
 use std::ops::Range;
+use violet_base::ids::{MemberId, OwnAddress};
 
 /// How the messages of the current pass share frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 //! kernel has the replies, so that the time in the outbox and in the commit queue counts.
 
 use super::Outbox;
-use crate::metrics::Metric;
-use crate::metrics::times::{Timer, command_of};
-use crate::time::{Duration, Instant};
+use violet_base::metrics::Metric;
+use violet_base::metrics::times::{Timer, command_of};
+use violet_base::time::{Duration, Instant};
 
 /// A client request whose handling began since the outbox was last sent. It packs the receive time in nanoseconds, with
 /// the command in place of the lowest two bits.

@@ -1,7 +1,7 @@
 //! Anti-entropy: the replicas of a partition compare hash-tree digests and pull what they lack.
 //!
 //! There is one `Item` per local partition and other replica. Digest roots are sent in batches
-//! ([`Compare`](crate::peer::Message::Compare)), periodically, or at once while syncing. Equal roots cost one reply;
+//! ([`Compare`](violet_base::peer::Message::Compare)), periodically, or at once while syncing. Equal roots cost one reply;
 //! otherwise both sides [pull](super::transfer). This one mechanism provides:
 //!
 //! - *sync*: after a start, a fence or a new layout, a partition is served only once it was compared with every reachable
@@ -9,7 +9,7 @@
 //! - *repair* of missed or lost writes;
 //! - *handoff*: an unassigned partition is dropped once all its replicas confirm that they have its data;
 //! - [*receipts*](super::receipts), by which a returning member tells deleted keys from those that only it has;
-//! - *agreement*: the time up to which all replicas were equal, which bounds [tombstone GC](crate::storage::Engine::agree).
+//! - *agreement*: the time up to which all replicas were equal, which bounds [tombstone GC](violet_store::storage::Engine::agree).
 //!
 //! Invariant: a comparison that began before `State::since` ends no sync. Until all live members use the same layout, a
 //! coordinator may still bypass this node.
@@ -28,18 +28,18 @@ mod syncing;
 mod wipeouts;
 
 use super::Replica;
-use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, MemberState, Turn};
-use crate::ids::MemberId;
 use crate::replica::state::{ReplicaStates, Rules};
-use crate::sorted::{VecMap, VecSet};
-use crate::storage::running_checksum::Checkpoint;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use partner::{Item, Partner};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use violet_base::clock::HybridClock;
+use violet_base::ids::MemberId;
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::running_checksum::Checkpoint;
 
 /// The steady-state interval between comparisons of a partition with each other replica.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
@@ -362,7 +362,7 @@ impl AntiEntropy {
     }
 }
 
-fn status_of(turn: &Turn<'_>, member: u16) -> crate::peer::MemberStatus {
+fn status_of(turn: &Turn<'_>, member: u16) -> violet_base::peer::MemberStatus {
     turn.view.member(member).peer.member_status()
 }
 

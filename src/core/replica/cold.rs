@@ -9,12 +9,12 @@
 //! partition fail until the record is replaced.
 
 use super::Replica;
-use crate::log::ReadSlot;
-use crate::storage::ram::Tiered;
-use crate::storage::{ColdValue, Record};
-use crate::sync::Mutex;
 use std::collections::VecDeque;
-use violet_client::Key;
+use violet_base::sync::Mutex;
+use violet_store::log::ReadSlot;
+use violet_store::storage::ram::Tiered;
+use violet_store::storage::{ColdValue, Record};
+use violet_wire::Key;
 
 /// Unreadable values whose repair the next tick requests; compaction finds the others. The responses must fit a receive buffer.
 pub const UNREADABLE_MAX: usize = 32;

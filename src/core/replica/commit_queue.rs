@@ -10,12 +10,12 @@
 //! bulk response with records waits for the fsync too, for up to 10 s, after which its connection is closed. One
 //! without records does not, so a client can learn that a node's disk has failed.
 
-use crate::log::Log;
-use crate::metrics::Metric;
 use crate::outbox::{Outbox, Send, Timed};
-use crate::sync::Mutex;
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::metrics::Metric;
+use violet_base::sync::Mutex;
+use violet_store::log::Log;
+use violet_wire::Key;
 
 /// The memory overhead of a queued datagram, excluding its payload.
 const ENTRY_BYTES: usize = size_of::<Waiting>();
@@ -142,11 +142,11 @@ impl CommitQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::RequestKey;
-    use crate::log::{Entry, Outcome, Times, Writer};
-    use crate::metrics::Metrics;
     use crate::outbox::Lane;
-    use crate::time::{Duration, Instant};
+    use violet_base::ids::RequestKey;
+    use violet_base::metrics::Metrics;
+    use violet_base::time::{Duration, Instant};
+    use violet_store::log::{Entry, Outcome, Times, Writer};
 
     #[test]
     fn a_full_queue_sheds_writes_then_drops_replies_and_empties_in_order() {

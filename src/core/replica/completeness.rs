@@ -8,14 +8,14 @@
 //! An orphaned partition is cleared when its earlier replicas return and hand it off, or after 24 times `hint-keep-s`.
 //! Origins are rounded up, which errs towards keeping records.
 
-use crate::ids::MemberId;
-use crate::peer::PartitionSet;
-use crate::sorted::CompactSort;
-use crate::sync::Mutex;
-use crate::time::Duration;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use violet_base::ids::MemberId;
+use violet_base::peer::PartitionSet;
+use violet_base::sorted::CompactSort;
+use violet_base::sync::Mutex;
+use violet_base::time::Duration;
 
 /// A replica that counts as in sync may still lack a write for this long, until anti-entropy repairs it.
 pub(crate) const REPAIRED_WITHIN: Duration = Duration::from_secs(330);

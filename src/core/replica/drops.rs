@@ -2,7 +2,7 @@
 //!
 //! Freeing millions of records takes seconds, during which the controller would answer no gossip and be declared down.
 //!
-//! Invariant: a tick frees at most [`drops_per_tick`](crate::limits::Limits::drops_per_tick) records, and at most one dropped
+//! Invariant: a tick frees at most [`drops_per_tick`](violet_base::limits::Limits::drops_per_tick) records, and at most one dropped
 //! partition still holds memory.
 
 use super::Replica;

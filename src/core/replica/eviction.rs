@@ -10,12 +10,12 @@
 
 use super::Replica;
 use super::floors::Floors;
-use crate::log::Entry;
-use crate::peer::notice::FlushSchedule;
-use crate::storage::digest::ALL_LEAVES;
-use crate::storage::{Cursor, Scan};
-use crate::sync::Mutex;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+use violet_base::peer::notice::FlushSchedule;
+use violet_base::sync::Mutex;
+use violet_store::log::Entry;
+use violet_store::storage::digest::ALL_LEAVES;
+use violet_store::storage::{Cursor, Scan};
 
 /// One eviction drops this fraction (1/n) of the records.
 const EVICTED_SHARE: usize = 32;

@@ -10,10 +10,10 @@
 //! nothing. In strict mode a miss is a delete, so the request waits instead.
 
 use super::Replica;
-use crate::ids::Version;
-use crate::storage::{Expired, Intent, Meta, PageId, Record, Written, expiry_of};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_store::storage::{Expired, Intent, Meta, PageId, Record, Written, expiry_of};
+use violet_wire::Key;
 
 /// The most pages that one scan visits: a few milliseconds.
 const PAGES_MAX: usize = 2_048;

@@ -7,8 +7,8 @@
 //!
 //! Invariant: adding a cluster is the only way in which the floor falls, and the records that it hid are dropped first.
 
-use crate::sorted::VecMap;
 use serde::{Deserialize, Serialize};
+use violet_base::sorted::VecMap;
 
 /// The clusters that a node tells apart, so that the floors fit into one datagram. Those with the highest IDs are forgotten, and
 /// their records come under the floors of the others.

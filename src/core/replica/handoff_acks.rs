@@ -4,15 +4,15 @@
 //! erase the new copies after the old one was dropped, and lose old data rather than only recent writes. A node
 //! without a log acknowledges immediately.
 
-use crate::ids::{MemberId, Version};
-use crate::log::Log;
-use crate::peer::{Message, Roots};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use violet_client::Key;
+use violet_base::ids::{MemberId, Version};
+use violet_base::peer::{Message, Roots};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::log::Log;
+use violet_wire::Key;
 
 /// This many waiting acknowledgements trigger an early fsync, because they may fill a sender's window.
 const HURRIED_FROM: usize = 48;

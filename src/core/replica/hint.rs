@@ -9,19 +9,19 @@
 //! which would be stale at the next outage. A full replica refuses a hint, and the sender keeps the record. For 30 s
 //! after a restart, a fallback replica counts its records as hints, so their target stays fenced until it has them.
 
-use crate::ids::{Form, MemberId, RequestKey, Version};
-use crate::peer::Write;
-use crate::sorted::VecMap;
-use crate::storage::siblings::{self, Joined};
-use crate::storage::{Budget, Record};
-use crate::sync::Mutex;
-use crate::time::Instant;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
-use violet_client::members::item::Item;
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, MemberId, RequestKey, Version};
+use violet_base::peer::Write;
+use violet_base::sorted::VecMap;
+use violet_base::sync::Mutex;
+use violet_base::time::Instant;
+use violet_store::storage::siblings::{self, Joined};
+use violet_store::storage::{Budget, Record};
+use violet_wire::bulk::item::Item;
+use violet_wire::{Key, Value};
 
 /// The memory overhead of a hint, excluding its value.
 const HINT_BYTES: usize = 192;
@@ -382,7 +382,8 @@ mod tests {
 
     fn due(hints: &Hints, millis: u64, count: usize) -> Vec<(String, u64)> {
         let now = Instant::from_nanos(millis * 1_000_000);
-        let mut room = (0..count).map(|_| Delivery::Send(now + crate::time::Duration::from_millis(100)));
+        let mut room =
+            (0..count).map(|_| Delivery::Send(now + violet_base::time::Duration::from_millis(100)));
         let due = hints.take_due(REPLICA, now, |_, _| room.next().unwrap_or(Delivery::NoRoom));
         due.iter().map(|(key, hint)| (format!("{key:?}"), hint.version.time)).collect()
     }

@@ -1,16 +1,16 @@
 //! Applies one record that `violet-client load` sends, and reports what really happened to it.
 
 use super::Replica;
-use crate::ids::{Form, RequestKey};
-use crate::log::ReadSlot;
-use crate::peer::transfer::Copied;
-use crate::peer::{Write, WriteOutcome};
-use crate::storage::siblings::Siblings;
-use violet_client::Value;
-use violet_client::members::import::Outcome;
-use violet_client::members::item::Item;
-use violet_client::members::sibling_set::SiblingSet;
-use violet_client::wire::VALUE_BYTES_MAX;
+use violet_base::ids::{Form, RequestKey};
+use violet_base::peer::transfer::Copied;
+use violet_base::peer::{Write, WriteOutcome};
+use violet_store::log::ReadSlot;
+use violet_store::storage::siblings::Siblings;
+use violet_wire::VALUE_BYTES_MAX;
+use violet_wire::Value;
+use violet_wire::bulk::import::Outcome;
+use violet_wire::bulk::item::Item;
+use violet_wire::bulk::sibling_set::SiblingSet;
 
 /// Stores a record unless the replica holds a newer one. `now` is the cluster time.
 pub fn apply(

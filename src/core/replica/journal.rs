@@ -2,13 +2,13 @@
 
 use super::commit_queue::CommitQueue;
 use super::handoff_acks::{HandoffAck, HandoffAcks};
-use crate::ids::{MemberId, RequestKey};
-use crate::inject::Bugs;
-use crate::limits::Limits;
-use crate::log::{Entry, Log, LogState, Reservation};
 use crate::outbox::Outbox;
-use crate::time::Instant;
 use std::sync::{Arc, OnceLock};
+use violet_base::ids::{MemberId, RequestKey};
+use violet_base::inject::Bugs;
+use violet_base::limits::Limits;
+use violet_base::time::Instant;
+use violet_store::log::{Entry, Log, LogState, Reservation};
 
 /// A node's logs, and what waits for their fsyncs. It calls nothing else of the replica.
 #[derive(Debug)]
@@ -226,6 +226,10 @@ impl Journal {
     /// The injected bugs; always empty outside tests.
     #[inline]
     pub(crate) fn injected(&self) -> Bugs {
-        if crate::inject::IS_ENABLED { self.bugs.get().copied().unwrap_or_default() } else { Bugs::default() }
+        if violet_base::inject::IS_ENABLED {
+            self.bugs.get().copied().unwrap_or_default()
+        } else {
+            Bugs::default()
+        }
     }
 }

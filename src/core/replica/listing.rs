@@ -6,12 +6,12 @@
 
 use super::cold::IsUnreadable;
 use super::{Replica, recent};
-use crate::log::ReadSlot;
-use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
-use crate::peer::transfer::{self, ANSWER_BYTES, Answer, Copied, Listed, Request};
-use crate::storage::{Cursor, Meta, Record, Scan};
-use violet_client::Key;
-use violet_client::members::paging::{Page, PageRequest, SUMMARIES_MAX, Summary};
+use violet_base::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
+use violet_base::peer::transfer::{self, ANSWER_BYTES, Answer, Copied, Listed, Request};
+use violet_store::log::ReadSlot;
+use violet_store::storage::{Cursor, Meta, Record, Scan};
+use violet_wire::Key;
+use violet_wire::bulk::paging::{Page, PageRequest, SUMMARIES_MAX, Summary};
 
 /// Engine scans per response. It bounds the time spent on a request that matches few keys.
 const SCANS_PER_PAGE: usize = 256;
@@ -134,7 +134,7 @@ fn page(
 /// into one response fails the request.
 fn unpaged_keys(replica: &Replica, ranges: &[(u16, u32)], out: &mut Vec<u8>) -> bool {
     /// A listed key with its partition, version, kind and hash of siblings.
-    const ENTRY_BYTES_MAX: usize = 28 + violet_client::wire::KEY_BYTES_MAX;
+    const ENTRY_BYTES_MAX: usize = 28 + violet_wire::KEY_BYTES_MAX;
     let (mut answer, mut entries_left) = (Answer::new(out), FRAME_BYTES_MAX / ENTRY_BYTES_MAX - 1);
     for (finished, &(partition, leaves)) in ranges.iter().enumerate() {
         let mut entries = Vec::new();

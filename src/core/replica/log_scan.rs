@@ -9,11 +9,11 @@
 pub mod source;
 
 use super::Replica;
-use crate::peer::PartitionSet;
-use crate::time::Duration;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
-use violet_client::members::snapshot::Locator;
+use violet_base::peer::PartitionSet;
+use violet_base::time::Duration;
+use violet_wire::bulk::snapshot::Locator;
 
 /// The first byte of a log scan's bulk requests.
 pub const LOG_SCAN: u8 = 48;
@@ -122,7 +122,7 @@ impl LogScan {
         Some(Cursor { segment: self.plan.segments.next()?, entry: 0 })
     }
 
-    /// Takes a response and returns its [records](crate::peer::transfer::records), or `None` if it is invalid.
+    /// Takes a response and returns its [records](violet_base::peer::transfer::records), or `None` if it is invalid.
     pub fn on_response<'a>(&mut self, response: &'a [u8]) -> Option<&'a [u8]> {
         self.in_flight = self.in_flight.checked_sub(1)?;
         if !self.is_planned {

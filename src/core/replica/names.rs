@@ -6,16 +6,16 @@
 //! Invariant: a [`Part`] has the name of every live key that the engine's cursor has passed, or the listing is unreadable.
 
 use super::Replica;
-use crate::ids::Form;
 use crate::outbox::ColdRead;
-use crate::peer::scan::{ListRequest, Part};
-use crate::storage::digest::ALL_LEAVES;
-use crate::storage::siblings::Siblings;
-use crate::storage::{ColdValue, Cursor, Meta, Scan};
-use violet_client::Key;
-use violet_client::members::item::Item;
-use violet_client::wire::KEY_BYTES_MAX;
-use violet_client::wire::item::NAME_BYTES_MAX;
+use violet_base::ids::Form;
+use violet_base::peer::scan::{ListRequest, Part};
+use violet_store::storage::digest::ALL_LEAVES;
+use violet_store::storage::siblings::Siblings;
+use violet_store::storage::{ColdValue, Cursor, Meta, Scan};
+use violet_wire::KEY_BYTES_MAX;
+use violet_wire::Key;
+use violet_wire::bulk::item::Item;
+use violet_wire::item::NAME_BYTES_MAX;
 
 /// The most bytes of names, length bytes included, in one listing or page. With the cursor and the envelope that is
 /// under 8,000 bytes.

@@ -10,17 +10,17 @@
 //! The retry of a command whose result was dropped learns only that it was applied.
 
 use super::Replica;
-use crate::ids::{Form, RequestKey};
-use crate::peer::Write;
-use crate::storage::Budget;
-use crate::sync::Mutex;
-use crate::time::Duration;
 use hashbrown::HashTable;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use violet_client::members::item::Item;
-use violet_client::wire::item::number_of;
+use violet_base::ids::{Form, RequestKey};
+use violet_base::peer::Write;
+use violet_base::sync::Mutex;
+use violet_base::time::Duration;
+use violet_store::storage::Budget;
+use violet_wire::bulk::item::Item;
+use violet_wire::item::number_of;
 
 /// The interval between two calls of [`Numbers::age`].
 pub const AGE_EVERY: Duration = Duration::from_secs(1);

@@ -3,11 +3,11 @@
 //! Invariant: a server never calls [`Replica::watch_pruning`], so it keeps no list of pruned records.
 
 use super::Replica;
-use crate::ids::Version;
-use crate::storage::Meta;
-use crate::sync::Mutex;
 use std::sync::OnceLock;
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_base::sync::Mutex;
+use violet_store::storage::Meta;
+use violet_wire::Key;
 
 /// The records that were pruned since the watcher last took them.
 pub(super) type Pruned = OnceLock<Mutex<Vec<(Key, Meta)>>>;

@@ -21,18 +21,18 @@ pub use report::{Purpose, REPORT_BYTES_MAX, ReceiptReport, Wrapped};
 pub use stored::{ReplayedReceipts, annex_of, salvage_note};
 
 use super::journal::Journal;
-use crate::peer::{PartitionSet, transfer};
-use crate::sorted::VecMap;
-use crate::storage::digest::ALL_LEAVES;
-use crate::storage::running_checksum::Checkpoint;
-use crate::storage::{Cursor, Engine, Scan};
-use crate::sync::{Mutex, MutexGuard};
 use lineage::Lineage;
 use loads::Loads;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use stored::Note;
 use table::Table;
+use violet_base::peer::{PartitionSet, transfer};
+use violet_base::sorted::VecMap;
+use violet_base::sync::{Mutex, MutexGuard};
+use violet_store::storage::digest::ALL_LEAVES;
+use violet_store::storage::running_checksum::Checkpoint;
+use violet_store::storage::{Cursor, Engine, Scan};
 
 /// Identifies a copy of a partition: a random number chosen at process start, incremented whenever the copy loses values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -5,9 +5,9 @@
 //! Invariant: this pass proves nothing. The transfer then starts again with new digests, so a wrong time costs only speed.
 
 use super::Replica;
-use crate::storage::digest::LEAVES;
-use crate::time::{Duration, Instant};
-use violet_client::members::paging::PageRequest;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::digest::LEAVES;
+use violet_wire::bulk::paging::PageRequest;
 
 /// The first byte of the request, which the time and a [`PageRequest`] follow.
 const RECENT: u8 = 42;

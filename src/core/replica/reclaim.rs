@@ -4,13 +4,13 @@
 //! gone. Other tombstones go only if they exceed their share of the memory. A cache evicts instead, which revives no key.
 
 use super::Replica;
-use crate::ids::Version;
-use crate::storage::Tombstone;
-use crate::storage::ram::Tiered;
-use crate::storage::retained::Scope;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_store::storage::Tombstone;
+use violet_store::storage::ram::Tiered;
+use violet_store::storage::retained::Scope;
+use violet_wire::Key;
 
 /// Deletes of absent keys may leave one tombstone, of about 85 bytes, per this many bytes of capacity.
 const CAPACITY_PER_TOMBSTONE: usize = 2_048;
@@ -160,7 +160,7 @@ impl Replica {
         marked
     }
 
-    /// See [`Engine::set_departures`](crate::storage::Engine::set_departures).
+    /// See [`Engine::set_departures`](violet_store::storage::Engine::set_departures).
     pub fn set_departures(&self, departures: &[Range<u64>]) {
         self.engine.set_departures(departures);
     }
@@ -232,7 +232,7 @@ impl Replica {
         self.gc.has_many_tombstones.load(Relaxed)
     }
 
-    /// Sets which collected tombstones are [retained](crate::storage::retained).
+    /// Sets which collected tombstones are [retained](violet_store::storage::retained).
     pub(crate) fn retain_tombstones_for(&self, scope: &Scope) {
         self.retained.set_scope(scope, self.memory_bytes());
         self.engine.retain_tombstones_in(&self.retained);

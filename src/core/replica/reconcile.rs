@@ -26,16 +26,16 @@ pub use uncovered::look_up;
 
 use super::Replica;
 use super::state::ReplicaStates;
-use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{Member, Turn};
-use crate::ids::MemberId;
-use crate::peer::Message;
-use crate::peer::notice::Notice;
-use crate::peer::progress::Impairment;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
+use violet_base::clock::HybridClock;
+use violet_base::ids::MemberId;
+use violet_base::peer::Message;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::progress::Impairment;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// A member may have missed writes from up to this long before its last frame.
 pub const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);

@@ -3,8 +3,8 @@
 //! A coordinator without the key takes a REMOVE's status from the replicas. Its retransmission must get the right answer
 //! even if the tombstone has already arrived, in an earlier copy, as a hint or by anti-entropy.
 
-use crate::ids::Version;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_base::ids::Version;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A direct-mapped cache of version hashes. After a collision the tombstone counts as having replaced nothing.

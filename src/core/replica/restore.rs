@@ -14,15 +14,15 @@
 use super::Replica;
 use crate::cluster::ClusterView;
 use crate::cluster::placement::key_hash;
-use crate::ids::Version;
-use crate::log::{Entry, Log, Replay, ReplayError, ReplayProgress, SegmentBytes};
-use crate::sorted::VecMap;
-use crate::storage::digest::ALL_LEAVES;
-use crate::storage::{Logged, Tombstone};
-use crate::time::Instant;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use violet_base::ids::Version;
+use violet_base::sorted::VecMap;
+use violet_base::time::Instant;
+use violet_store::log::{Entry, Log, Replay, ReplayError, ReplayProgress, SegmentBytes};
+use violet_store::storage::digest::ALL_LEAVES;
+use violet_store::storage::{Logged, Tombstone};
 
 /// The greatest possible version.
 const LATEST: Version = Version { time: u64::MAX, writer: u64::MAX };

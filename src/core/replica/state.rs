@@ -36,18 +36,18 @@ pub use condition::{
 pub use rules::{Candidacy, Degradation, LateReplica, Reader, ReplicaState, Rules, Skip, Wait};
 pub use status::CopyStatus;
 
-use crate::clock::HybridClock;
 use crate::cluster::isolation::Review;
-use crate::ids::MemberId;
-use crate::sorted::VecSet;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use catch_up::{Answer, CatchUp, Progress, Responder};
 use condition::Event;
 use crossbeam_utils::atomic::AtomicCell;
 use pauses::Heartbeats;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_base::clock::HybridClock;
+use violet_base::ids::MemberId;
+use violet_base::sorted::VecSet;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 const _: () = assert!(AtomicCell::<Condition>::is_lock_free());
 

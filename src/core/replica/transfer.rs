@@ -9,18 +9,18 @@
 use super::Replica;
 use super::receipts::{Match, Purpose, ReceiptReport, Wrapped};
 use super::recent::{self, RecentPass};
-use crate::ids::{Form, RequestKey};
 use crate::outbox::ColdRead;
-use crate::peer::transfer::{self, Copied, Listed, Request};
-use crate::peer::{Write, WriteOutcome};
-use crate::sorted::VecMap;
-use crate::storage::Tombstone;
-use crate::storage::digest::{Digest, LEAVES, leaf_of};
-use crate::storage::running_checksum::Checkpoint;
-use crate::time::Instant;
 use std::collections::VecDeque;
-use violet_client::Key;
-use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
+use violet_base::ids::{Form, RequestKey};
+use violet_base::peer::transfer::{self, Copied, Listed, Request};
+use violet_base::peer::{Write, WriteOutcome};
+use violet_base::sorted::VecMap;
+use violet_base::time::Instant;
+use violet_store::storage::Tombstone;
+use violet_store::storage::digest::{Digest, LEAVES, leaf_of};
+use violet_store::storage::running_checksum::Checkpoint;
+use violet_wire::Key;
+use violet_wire::bulk::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest, Summary};
 
 const _: () = assert!(LEAVES == transfer::DIGEST_LEAVES && LEAVES == u32::BITS as usize);
 

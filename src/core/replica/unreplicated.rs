@@ -11,11 +11,11 @@ use super::anti_entropy::AntiEntropy;
 use super::completeness::REPAIRED_WITHIN;
 use super::journal::Journal;
 use crate::cluster::Turn;
-use crate::log::Entry;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::log::Entry;
 
 /// How often the marks are compared with the progress of repair.
 pub const REVIEW_EVERY: Duration = Duration::from_secs(1);

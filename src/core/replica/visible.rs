@@ -1,11 +1,11 @@
 //! What a stored record means to a reader: evicted and expired records are gone, and sets and items are unwrapped.
 
 use super::Replica;
-use crate::ids::Form;
-use crate::storage::siblings::Siblings;
-use crate::storage::{ColdValue, Meta, Record, expiry_of};
-use violet_client::Key;
-use violet_client::members::item::Item;
+use violet_base::ids::Form;
+use violet_store::storage::siblings::Siblings;
+use violet_store::storage::{ColdValue, Meta, Record, expiry_of};
+use violet_wire::Key;
+use violet_wire::bulk::item::Item;
 
 impl Replica {
     /// Looks a key up and appends its value to `value`: the newest sibling of a set, or the value in an item.

@@ -4,18 +4,18 @@
 //! Such a write may already be acknowledged. Invariant: this node serves no read of the key while the coordinator's
 //! message is in flight. [`crate::requests::available::front_end::fast_path`] resolves witnessed writes.
 
-use crate::ids::{Form, Generation, MemberId, RequestKey, Version};
-use crate::peer::{PartitionSet, Write};
-use crate::sorted::CompactSort;
-use crate::storage::Budget;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use ahash::RandomState;
 use smallvec::SmallVec;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, Generation, MemberId, RequestKey, Version};
+use violet_base::peer::{PartitionSet, Write};
+use violet_base::sorted::CompactSort;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Budget;
+use violet_wire::{Key, Value};
 
 /// The memory overhead of a witnessed write, excluding its value.
 const RECORD_BYTES: usize = 256;

@@ -4,13 +4,13 @@
 
 use super::eviction::ACTIVATED;
 use super::{Replica, numbers};
-use crate::ids::{Form, RequestKey, Version};
-use crate::peer::{Write, WriteOutcome};
-use crate::storage::{Change, ColdValue, Existing, Meta, Precondition, Record, Written};
-use crate::time::Instant;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
-use violet_client::{Format, Key, Status};
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_base::peer::{Write, WriteOutcome};
+use violet_base::time::Instant;
+use violet_store::storage::{Change, ColdValue, Existing, Meta, Precondition, Record, Written};
+use violet_wire::{Format, Key, Status};
 
 impl Replica {
     /// Applies a versioned write, and also returns whether the key had a value. With `only_if_present`, a key without a value
@@ -115,7 +115,7 @@ impl Replica {
         self.visible(Some(stored)) != Some(stored)
     }
 
-    /// Applies a write of this coordinator under the version that the precondition assigns; see [`write_if`](crate::storage::Engine::write_if).
+    /// Applies a write of this coordinator under the version that the precondition assigns; see [`write_if`](violet_store::storage::Engine::write_if).
     #[inline]
     pub fn apply_if(
         &self,
@@ -216,7 +216,7 @@ impl Replica {
         outcome
     }
 
-    /// Atomically updates a key's sibling set; see [`rewrite`](crate::storage::Engine::rewrite). The version must come from the local clock, so that
+    /// Atomically updates a key's sibling set; see [`rewrite`](violet_store::storage::Engine::rewrite). The version must come from the local clock, so that
     /// it is later than any wipeout.
     ///
     /// # Errors
@@ -281,11 +281,11 @@ pub(super) mod tests {
     use crate::replica::expiry::ExpiryTime;
     use crate::replica::journal::Journal;
     use crate::replica::{Expiry, Hints, Numbers, Witnesses};
-    use crate::storage::{Budget, chunks::Chunks, ram::Ram};
-    use crate::time::Duration;
     use std::sync::Arc;
-    use violet_client::Value;
-    use violet_client::members::item::Item;
+    use violet_base::time::Duration;
+    use violet_store::storage::{Budget, chunks::Chunks, ram::Ram};
+    use violet_wire::Value;
+    use violet_wire::bulk::item::Item;
 
     /// An empty replica of one partition.
     pub(in crate::replica) fn replica_with(memory_mib: usize, evicts: bool) -> Replica {

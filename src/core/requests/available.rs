@@ -25,21 +25,21 @@ pub(super) mod staging;
 mod waiter;
 
 use crate::cluster::Turn;
-use crate::config::Config;
-use crate::ids::{RequestKey, Token};
-use crate::metrics::Metric;
-use crate::peer::SESSIONS_SINCE;
 use crate::requests::op::{Client, Op};
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::batch::Batch;
 use crate::requests::shared::cold::{Parked, ParkedFrame};
-use crate::storage::Budget;
-use crate::time::Instant;
 use coordinator::Coordinator;
 use front_end::FrontEnd;
 use holder::Holder;
 use reply_cache::ReplyCache;
 use std::sync::Arc;
+use violet_base::config::Config;
+use violet_base::ids::{RequestKey, Token};
+use violet_base::metrics::Metric;
+use violet_base::peer::SESSIONS_SINCE;
+use violet_base::time::Instant;
+use violet_store::storage::Budget;
 use waiter::Waiter;
 
 /// The default protocol on one node; all threads share it.

@@ -10,15 +10,15 @@ pub mod pieces;
 pub use commands::NodeRequest;
 
 use crate::cluster::Turn;
-use crate::metrics::Metric;
 use crate::requests::access::Trust;
 use crate::requests::op::ReplyTo;
 use crate::requests::protocol::{InProgress, Protocol};
 use crate::requests::scan::{Scanner, Scans};
 use crate::requests::shared::RequestContext;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
+use violet_base::metrics::Metric;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// The request path of one node; all workers share it.
 #[derive(Debug)]

@@ -16,10 +16,10 @@ pub(crate) use extension::{Extension, is_extended};
 pub(crate) use owned::OwnedOp;
 
 use crate::cluster::link::SMALL_BYTES_MAX;
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
-use violet_client::wire::item::{Command, Expiry, Verb};
-use violet_client::{Key, Value};
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_wire::item::{Command, Expiry, Verb};
+use violet_wire::{Key, Value};
 
 /// Requests that are prefetched together. More would evict each other from the L1 cache and TLB before they execute.
 pub const STAGE_REQUESTS: usize = 16;

@@ -26,12 +26,12 @@ pub use holder::LISTINGS_MAX;
 pub use kept::KEPT_SURVEYS_MAX;
 
 use crate::cluster::Turn;
-use crate::ids::Token;
-use crate::peer::Message;
-use crate::peer::notice::Notice;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::pending::Pending;
 use crate::requests::strict::Strict;
+use violet_base::ids::Token;
+use violet_base::peer::Message;
+use violet_base::peer::notice::Notice;
 
 /// The scan work that waits on one node.
 #[derive(Debug)]

@@ -37,15 +37,12 @@ pub mod watch;
 
 pub use settings::Settings;
 
-use crate::clock::HybridClock;
 use crate::cluster::Turn;
 use crate::cluster::link::Link;
-use crate::peer::Message;
 use crate::replica::Replica;
 use crate::replica::state::{ReplicaStates, Rules};
 use crate::requests::access::Access;
 use crate::requests::op::{Op, ReplyTo};
-use crate::time::{Duration, Instant};
 use batch::{BATCHES_MAX, Batch};
 use clients::Clients;
 use cluster_tags::ClusterTags;
@@ -54,7 +51,10 @@ use pending::Pending;
 use queue_delay::QueueDelay;
 use smallvec::SmallVec;
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::clock::HybridClock;
+use violet_base::peer::Message;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Key;
 use watch::Watch;
 
 /// A node lags while its datagrams wait this long.
@@ -63,7 +63,7 @@ const LAGS_FROM: Duration = Duration::from_millis(50);
 /// One item per holder of a key. There are rarely more than four, so it rarely allocates.
 pub(super) type InlineVec<T> = SmallVec<[T; 4]>;
 /// One item per request of a batch, on the stack.
-pub(super) type PerRequest<T> = SmallVec<[T; violet_client::wire::batch::REQUESTS_MAX]>;
+pub(super) type PerRequest<T> = SmallVec<[T; violet_wire::batch::REQUESTS_MAX]>;
 
 /// The state of the request path that does not depend on the protocol.
 #[derive(Debug)]

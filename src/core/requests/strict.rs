@@ -9,7 +9,7 @@
 //! | `SpaceMonitor`, `Dedup` | `space_monitor`, `retries` | `space`, [`completions`], `sessions`, `pacing` |
 //! | `LocalCopy` | `local_copy` | [`chain_state`] |
 //! | `Consensus` | `register` | [`paxos`], [`detector`], `leader`, [`compare`] |
-//! | `LogMaster`, `BackupNode`, `LogController` | `log_master`, `backup_node`, `log_controller` | [`ramcloud`], [`logs`], [`crate::backup`] |
+//! | `LogMaster`, `BackupNode`, `LogController` | `log_master`, `backup_node`, `log_controller` | [`ramcloud`], [`logs`], [`violet_store::backup`] |
 //! | `Replication` | `replication` | [`chain_state`] |
 //! | `ChainHead`, `Newcomer` | `head`, `newcomer` | [`target`] |
 //!
@@ -61,16 +61,10 @@ pub use register::stored::{Unusable, has_backups};
 pub use replication::Replication;
 
 use crate::cluster::Turn;
-use crate::config::Config;
-use crate::ids::MemberId;
-use crate::metrics::Metric;
-use crate::peer::Message;
 use crate::requests::op::ReplyTo;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::deadline::Deadline;
-use crate::storage::Budget;
-use crate::time::Instant;
 use backup_node::BackupNode;
 use bundles::{Outbound, Output, STAGE_KEYS};
 use handles::Handles;
@@ -88,7 +82,13 @@ use slots::Slots;
 use space::Space;
 use space_monitor::SpaceMonitor;
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::config::Config;
+use violet_base::ids::MemberId;
+use violet_base::metrics::Metric;
+use violet_base::peer::Message;
+use violet_base::time::Instant;
+use violet_store::storage::Budget;
+use violet_wire::Key;
 use wakeups::Wakeups;
 
 /// Strict mode on one node; all threads share it.

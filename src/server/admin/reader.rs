@@ -10,13 +10,13 @@ use crate::Clock;
 use crate::net::acceptor::unproven::{self, Arrival, SourcePriority};
 use crate::net::acceptor::{self, Acceptor, DISPLACED};
 use crate::system::descriptors::Port;
-use crate::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
+use violet_base::time::{Duration, Instant};
 
 /// Most connections with an incomplete request, and most that wait for a handler thread.
 pub(super) const WAITING_MAX: usize = 64;

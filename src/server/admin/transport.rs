@@ -1,12 +1,12 @@
 //! The socket of an admin client, with or without TLS. The reader reads it without blocking, and a handler writes it.
 
-use crate::config::TlsMode;
 use crate::credentials::{Credentials, Incident};
-use crate::metrics::Metric;
 use crate::tls::{self, Session};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
+use violet_base::config::TlsMode;
+use violet_base::metrics::Metric;
 
 /// How the admin port uses TLS.
 #[derive(Clone, Debug)]

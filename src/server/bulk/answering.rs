@@ -12,24 +12,24 @@
 
 use super::pipe::Pipe;
 use super::{BulkPlane, End, Tools, Turn};
-use crate::ids::MemberId;
-use crate::metrics::Metric;
 use crate::net::acceptor;
 use crate::net::acceptor::unproven::{self, Arrival};
-use crate::outbox::BulkAsk;
-use crate::peer::STREAMED_FRAMES;
-use crate::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
-use crate::requests::access::Credential;
 use crate::system::descriptors::{self, Port};
 use crate::system::random::new_nonce;
-use crate::time::{Duration, Instant};
 use mio::Token;
 use mio::net::TcpStream;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use violet_client::Refusal;
+use violet_base::ids::MemberId;
+use violet_base::metrics::Metric;
+use violet_base::peer::STREAMED_FRAMES;
+use violet_base::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
+use violet_base::time::{Duration, Instant};
+use violet_core::outbox::BulkAsk;
+use violet_core::requests::access::Credential;
+use violet_wire::Refusal;
 
 /// Above this many authenticated connections, the members' longest idle ones are closed.
 const IDLE_KEPT_MAX: usize = 32;

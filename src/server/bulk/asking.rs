@@ -8,16 +8,16 @@
 
 use super::pipe::{Pipe, Protection};
 use super::{End, Outcome, Tools, Turn};
-use crate::cluster::link::TRANSFERS_MAX;
-use crate::ids::MemberId;
-use crate::metrics::Metric;
-use crate::outbox::BulkAsk;
-use crate::peer::bulk::{Heard, LARGE_FRAME_BYTES_MAX};
-use crate::time::Instant;
 use mio::{Token, Waker};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use violet_base::ids::MemberId;
+use violet_base::metrics::Metric;
+use violet_base::peer::bulk::{Heard, LARGE_FRAME_BYTES_MAX};
+use violet_base::time::Instant;
+use violet_core::cluster::link::TRANSFERS_MAX;
+use violet_core::outbox::BulkAsk;
 
 /// The most connections to other members. Each may have a response in memory.
 pub(super) const OUTBOUND_MAX: usize = 16;

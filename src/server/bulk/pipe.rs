@@ -5,22 +5,22 @@
 //! control stops the sender. With TLS it reads at most one record ahead.
 
 use super::{End, SCRATCH_BYTES, Tools};
-use crate::ids::MemberId;
-use crate::metrics::Metric;
-use crate::peer::STREAMED_FRAMES;
-use crate::peer::bulk::Hello;
-use crate::peer::bulk::{BULK_MAGIC, Conversation, Fault, Heard};
-use crate::peer::stream::STREAM_MAGIC;
 use crate::system::random::new_nonce;
-use crate::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Token};
 use rustix::buffer::spare_capacity;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::SocketAddr;
+use violet_base::ids::MemberId;
+use violet_base::metrics::Metric;
+use violet_base::peer::STREAMED_FRAMES;
+use violet_base::peer::bulk::Hello;
+use violet_base::peer::bulk::{BULK_MAGIC, Conversation, Fault, Heard};
+use violet_base::peer::stream::STREAM_MAGIC;
+use violet_base::time::Instant;
 use violet_client::members::tls::{HANDSHAKE_RECORD, Tls};
-use violet_client::wire::stream::MAGIC;
+use violet_wire::stream::MAGIC;
 
 /// How a connection that this node opens is protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl Pipe {
         Some((token, pipe))
     }
 
-    /// Whether it has begun as a [frame stream](crate::peer::stream).
+    /// Whether it has begun as a [frame stream](violet_base::peer::stream).
     pub(super) fn carries_frames(&self) -> bool {
         self.carries_frames
     }

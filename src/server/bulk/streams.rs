@@ -1,6 +1,6 @@
-//! The thread `v-stream`, which drives the [streams](crate::peer::stream) to and from the other members.
+//! The thread `v-stream`, which drives the [streams](violet_base::peer::stream) to and from the other members.
 //!
-//! The [links](crate::cluster::link) own the queues and all timeouts, and this thread only the sockets. It handles what it
+//! The [links](violet_core::cluster::link) own the queues and all timeouts, and this thread only the sockets. It handles what it
 //! receives itself, so a node that falls behind slows its senders through TCP and drops nothing.
 //!
 //! Invariant: no connection blocks the thread, and there is at most one to and one from each member.
@@ -12,9 +12,6 @@ use super::pipe::Pipe;
 use super::{Bulk, Identity, Times, Tools, WAKER};
 use crate::data_plane::job::{Runner, ThreadSignals};
 use crate::data_plane::stream_sender::StreamSender;
-use crate::ids::MemberId;
-use crate::node::Node;
-use crate::time::{Duration, Instant};
 use inbound::Inbound;
 use mio::{Events, Poll, Waker};
 use outbound::Outbound;
@@ -23,6 +20,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use violet_base::ids::MemberId;
+use violet_base::time::{Duration, Instant};
+use violet_core::node::Node;
 
 /// What a connection may send or receive before the others get their turn.
 const TURN_BYTES: usize = 256 << 10;

@@ -11,9 +11,6 @@ mod tls;
 use super::answering::INBOUND_PER_MEMBER_MAX;
 use super::asking::{ASKS_PER_MEMBER_MAX, OUTBOUND_MAX};
 use super::*;
-use crate::metrics::Metrics;
-use crate::peer::STREAMED_FRAMES;
-use crate::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 use crate::system::descriptors::unproven_max;
 use crate::tests::{PATIENCE, wait_until};
 use foe::Foe;
@@ -22,6 +19,9 @@ use socket2::{Domain, Socket, Type};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener as StdTcpListener;
 use std::sync::atomic::AtomicU64;
+use violet_base::metrics::Metrics;
+use violet_base::peer::STREAMED_FRAMES;
+use violet_base::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 
 const KEY: [u8; 32] = [1; 32];
 /// Limits that do not run out, however slow the machine is.
@@ -457,9 +457,9 @@ fn an_idle_connection_is_closed_and_opened_again() {
 #[test]
 fn a_server_listens_on_its_port_by_tcp_too() {
     use crate::Server;
-    use crate::config::Config;
-    use crate::node::Boot;
     use std::io::{Read, Write};
+    use violet_base::config::Config;
+    use violet_core::node::Boot;
 
     let listen = "127.0.0.1:0".parse().expect("an address");
     let clock = Clock::start();
@@ -470,7 +470,7 @@ fn a_server_listens_on_its_port_by_tcp_too() {
         now: clock.now(),
         pid: 1,
         seed: 1,
-        cluster_config: crate::peer::greeting::ClusterConfig::new(KEY, Vec::new()),
+        cluster_config: violet_base::peer::greeting::ClusterConfig::new(KEY, Vec::new()),
         members: vec![],
         log: None,
         huge_pages: false,

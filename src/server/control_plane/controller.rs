@@ -5,25 +5,25 @@
 //! because a node must not serve without membership.
 
 use crate::bulk::BulkLine;
-use crate::control::Control;
 use crate::data_plane::channel::JobChannel;
 use crate::data_plane::gossip_inlet::{FRAMES_PASSED_ON_MAX, PassedOn};
 use crate::data_plane::job::{Runner, ThreadSignals};
-use crate::ids::OwnAddress;
 use crate::is_gossip;
 use crate::logging::stderr;
-use crate::metrics::Metric;
 use crate::net::batch::Batch;
 use crate::net::transport::Receiver;
-use crate::node::Node;
-use crate::outbox::Datagram;
 use crate::system::clock::wall_nanos;
-use crate::time::{Duration, Instant};
 use mio::{Events, Poll, Token};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use violet_base::ids::OwnAddress;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
 use violet_cli_support::usage::WRONG_USAGE;
+use violet_core::control::Control;
+use violet_core::node::Node;
+use violet_core::outbox::Datagram;
 
 /// Longest sleep of the controller.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -72,7 +72,7 @@ pub(crate) struct Controller {
     pub(crate) ticked_at: Instant,
     pub(crate) copy_pool: Arc<super::copy_pool::CopyPool>,
     pub(crate) slow_start: super::slow_start::SlowStartWatch,
-    pub(crate) purger: crate::allocator::Purger,
+    pub(crate) purger: violet_base::allocator::Purger,
     /// Whether the process exits after a planned leave. Otherwise only this thread ends.
     pub(crate) exits_after_leave: bool,
 }

@@ -1,8 +1,8 @@
 //! The threads that apply the pages of transfers and recoveries. They exist only while there are such pages.
 
-use crate::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
+use violet_base::time::{Duration, Instant};
 use violet_core::replica::parallel::{CopyThreads, Job};
 
 /// The most threads in the pool. The controller gets no more pages than this at a time.

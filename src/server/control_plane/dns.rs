@@ -4,13 +4,13 @@
 //! reread too. Invariant: this changes only where the node looks; a member deleted from the list is still expected.
 
 use super::controller::Command;
-use crate::config::Config;
-use crate::node::{Admission, Node};
 use crate::startup::{self, Listed};
-use crate::time::{Duration, Instant};
 use mio::Waker;
 use std::io;
 use std::sync::{Arc, Weak};
+use violet_base::config::Config;
+use violet_base::time::{Duration, Instant};
+use violet_core::node::{Admission, Node};
 
 /// The interval between lookups starts here when a member goes missing, and grows by half up to the maximum.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);

@@ -2,8 +2,8 @@
 //!
 //! No socket option controls that. See "Keep TCP streams warm" in `docs/sites.md`.
 
-use crate::node::Node;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
+use violet_core::node::Node;
 
 const SYSCTL: &str = "/proc/sys/net/ipv4/tcp_slow_start_after_idle";
 /// How often the sysctl is reread. A change applies to open connections, so the advice must end without a restart.

@@ -2,9 +2,7 @@
 //!
 //! Invariant: each event has its own rate limit, so a port scanner cannot hide a client's expired certificate.
 
-use crate::events::{Event, Level};
 use crate::logging::log_format;
-use crate::metrics::{Metric, Sheet};
 use crate::net::acceptor::DISPLACED;
 use crate::tls::Failure;
 use parking_lot::Mutex;
@@ -12,6 +10,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use violet_base::events::{Event, Level};
+use violet_base::metrics::{Metric, Sheet};
 
 /// The rate limit per event: a burst of this many lines, then one per [`LINE_INTERVAL`], as for access control events.
 const BURST_LINES: u32 = 10;

@@ -5,11 +5,11 @@
 use super::CredentialsError;
 use super::files::File;
 use super::guessable::is_guessable;
-use crate::config::{ClientEncryption, Config, PortConflict};
 use std::path::{Path, PathBuf};
+use violet_base::config::{ClientEncryption, Config, PortConflict};
 use violet_cli_support::text;
-use violet_client::AccessKey;
-use violet_client::members::key;
+use violet_wire::AccessKey;
+use violet_wire::bulk::key;
 
 /// The longest key or token. A token has to fit into an HTTP request with everything else.
 const SECRET_BYTES_MAX: usize = 4_096;

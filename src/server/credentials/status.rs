@@ -1,7 +1,7 @@
 //! The `access` object of the statistics, which `violet-client health` compares across members.
 
-use crate::config::Config;
 use serde_json::{Map, Value, json};
+use violet_base::config::Config;
 
 /// The most warnings in the statistics, and the most characters per text. The statistics must fit one datagram.
 const WARNINGS_MAX: usize = 4;

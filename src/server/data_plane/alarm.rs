@@ -6,10 +6,10 @@
 //! polled with the sockets, and is left alone until it fires, unless an earlier deadline appears. If it fires too early,
 //! the listener rearms it. Other systems use the poll's timeout.
 
-use crate::time::Instant;
 use mio::{Registry, Token};
 use std::io;
 use std::time::Duration;
+use violet_base::time::Instant;
 
 /// The token of the alarm.
 pub(crate) const ALARM: Token = Token(usize::MAX - 1);

@@ -6,17 +6,17 @@
 mod sleepers;
 
 use super::connections::Entry;
-use crate::metrics::Metric;
 use crate::net::batch::{Batch, BatchPool, PooledBatch};
-use crate::node::memory::BUFFERS_PER_JOB_MAX;
-use crate::outbox::Outbox;
-use crate::time::Duration;
 use crossbeam_channel::{Receiver, Sender};
 use crossbeam_utils::{Backoff, CachePadded};
 use sleepers::Sleepers;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use violet_base::metrics::Metric;
+use violet_base::time::Duration;
+use violet_core::node::memory::BUFFERS_PER_JOB_MAX;
+use violet_core::outbox::Outbox;
 
 /// The buffers of a job of datagrams.
 pub(crate) type Buffers = SmallVec<[PooledBatch; 1]>;

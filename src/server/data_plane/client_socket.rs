@@ -3,18 +3,18 @@
 //! Invariant: output counts as sent only when the kernel has it, so a [`Connection`] with unsent TLS records is never
 //! finished. A plaintext socket whose client is admitted has no guard, and pays one branch per call for TLS.
 
-use crate::config::TlsMode;
 use crate::credentials::{Credentials, Incident};
-use crate::memcached::Connection;
-use crate::metrics::Metric;
-use crate::time::{Duration, Instant};
 use crate::tls::{self, Session};
 use mio::net::TcpStream;
 use smallvec::SmallVec;
 use std::io::{ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
+use violet_base::config::TlsMode;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
 use violet_cli_support::signals::uninterrupted;
+use violet_core::memcached::Connection;
 
 /// The time for a TLS handshake and a login together.
 const ADMISSION_TIME_MAX: Duration = Duration::from_secs(10);

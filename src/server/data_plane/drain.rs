@@ -4,10 +4,10 @@
 //! only while its socket is empty, so every command that arrived before the request runs, or a warning is logged.
 
 use super::connections::Connections;
-use crate::events::{Event, Level};
 use crate::logging::log_format;
-use crate::time::{Duration, Instant};
 use mio::net::TcpStream;
+use violet_base::events::{Event, Level};
+use violet_base::time::{Duration, Instant};
 
 /// The longest drain. It covers two command timeouts, and leaves time for an fsync within the 10 s of `docker stop`.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(8);

@@ -1,11 +1,11 @@
 //! The queue through which the listener passes gossip to the controller, if gossip has no lane of its own.
 
-use crate::metrics::Metric;
-use crate::outbox::{Datagram, Outbox};
-use crate::time::Instant;
 use mio::Waker;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use violet_base::metrics::Metric;
+use violet_base::time::Instant;
+use violet_core::outbox::{Datagram, Outbox};
 
 /// The capacity of the gossip queue from the listener to the controller, used when the lane is shared.
 pub(crate) const FRAMES_PASSED_ON_MAX: usize = 256;

@@ -1,14 +1,14 @@
 //! Estimates the work in a job, so that a thread passes on only what costs more than waking a worker.
 
 use crate::net::batch::Batch;
-use crate::peer::{Message, frames, is_encrypted, peek};
-use crate::requests::strict::message::Bundled;
 use smallvec::SmallVec;
-use violet_client::Format;
-use violet_client::wire::access::Sealed;
-use violet_client::wire::cluster::ClusterTag;
-use violet_client::wire::encryption::EncryptedRequest;
-use violet_client::wire::{MESSAGE_ID_BYTES, batch};
+use violet_base::peer::{Message, frames, is_encrypted, peek};
+use violet_core::requests::strict::message::Bundled;
+use violet_wire::Format;
+use violet_wire::access::Sealed;
+use violet_wire::cluster::ClusterTag;
+use violet_wire::encryption::EncryptedRequest;
+use violet_wire::{MESSAGE_ID_BYTES, batch};
 
 /// This many batched operations cost about as much as a single request with its own reply datagram.
 const OPERATIONS_PER_DATAGRAM: usize = 16;
@@ -115,7 +115,7 @@ fn guess_operations(ciphertext: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use violet_client::MessageId;
+    use violet_wire::MessageId;
 
     /// The connections in each job.
     fn jobs(mut weights: &[usize], threads: usize) -> Vec<usize> {

@@ -2,9 +2,9 @@
 //!
 //! Invariant: beyond [`KEPT_BYTES_PER_THREAD`] each, all threads together keep at most [`KEPT_BYTES_SHARED`].
 
-use crate::node::memory::{KEPT_BYTES_PER_THREAD, KEPT_BYTES_SHARED};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use violet_core::node::memory::{KEPT_BYTES_PER_THREAD, KEPT_BYTES_SHARED};
 
 /// The largest lease of one thread.
 const LEASE_BYTES_MAX: usize = KEPT_BYTES_SHARED / 2;

@@ -16,12 +16,12 @@ use super::job::{DataPlane, Runner, ThreadSignals};
 use super::tcp_clients::{FIRST_TOKEN, TcpClients};
 use crate::net::batch::Batch;
 use crate::system::time_slice;
-use crate::time::{Duration, Instant};
 pub(crate) use load::Load;
 use mio::{Events, Poll, Token};
 use policy::Policy;
 use std::io;
 use std::sync::Arc;
+use violet_base::time::{Duration, Instant};
 pub(crate) use yielding::Yielding;
 
 /// Longest sleep; nothing depends on it, since a thread that sets an earlier deadline wakes the listener.

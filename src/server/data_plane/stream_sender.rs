@@ -1,13 +1,13 @@
 //! Passes frames for a member's TCP stream to the thread `v-stream`, which owns the sockets.
 
-use crate::ids::MemberId;
-use crate::node::Node;
-use crate::outbox::Outbox;
-use crate::time::Instant;
 use mio::Waker;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use violet_base::ids::MemberId;
+use violet_base::time::Instant;
+use violet_core::node::Node;
+use violet_core::outbox::Outbox;
 
 /// The handle through which any thread queues frames for a stream.
 #[derive(Clone)]

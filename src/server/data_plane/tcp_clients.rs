@@ -6,15 +6,10 @@
 use super::client_socket::ClientSocket;
 use super::connections::{Connections, Entry, FIRST_CONNECTION, INDEX_BITS, Readiness};
 use super::drain::Drain;
-use crate::config::{Config, TlsMode};
 use crate::credentials::{Credentials, Incident};
-use crate::memcached::Connection;
-use crate::metrics::Metric;
 use crate::net::acceptor::{self, ACCEPTS_A_ROUND_MAX, Acceptor, BACKLOG, Shortage};
-use crate::outbox::Outbox;
 use crate::system::descriptors::Port;
 use crate::system::random::new_nonce;
-use crate::time::{Duration, Instant};
 use mio::event::Event;
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
@@ -23,8 +18,13 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use violet_client::wire::stream::Greeting;
-use violet_client::{Refusal, Status};
+use violet_base::config::{Config, TlsMode};
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_core::memcached::Connection;
+use violet_core::outbox::Outbox;
+use violet_wire::stream::Greeting;
+use violet_wire::{Refusal, Status};
 
 /// The token of the listening socket. The other TCP tokens are above it, and those of the lanes below.
 pub(crate) const FIRST_TOKEN: usize = 16;

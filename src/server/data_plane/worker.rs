@@ -11,13 +11,13 @@ use super::channel::JobChannel;
 use super::connections::Entry;
 use super::ingress::{Ingress, Intended};
 use super::job::{DataPlane, Runner, ThreadSignals};
-use crate::metrics::Metric;
 use crate::net::batch::Batch;
-use crate::node::memory::{WORKER_CLIENT_SLOTS, WORKER_PEER_SLOTS};
-use crate::outbox::Bundling;
-use crate::time::Duration;
 use std::io;
 use std::sync::Arc;
+use violet_base::metrics::Metric;
+use violet_base::time::Duration;
+use violet_core::node::memory::{WORKER_CLIENT_SLOTS, WORKER_PEER_SLOTS};
+use violet_core::outbox::Bundling;
 
 /// A worker that has been idle for this long frees its large buffers.
 const BUFFERS_KEPT_FOR: Duration = Duration::from_secs(1);

@@ -1,13 +1,13 @@
 //! The errors of `violet cluster`. Each is printed as one line.
 
 use super::{NODES_MAX, join_time_max};
-use crate::config::{ConfigError, ItemConflict, StrictConflict, UnknownSetting};
 use rand::rngs::SysError;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
+use violet_base::config::{ConfigError, ItemConflict, StrictConflict, UnknownSetting};
 
 /// Why a local cluster or its command could not start.
 #[derive(Debug, thiserror::Error)]

@@ -3,9 +3,9 @@
 //! Invariant: each name appears once, because `violet serve` refuses a repeated flag.
 
 use super::Plan;
-use crate::config::{Config, Setting};
-use crate::node::memory;
 use std::collections::BTreeMap;
+use violet_base::config::{Config, Setting};
+use violet_core::node::memory;
 
 /// How long nodes with data wait for members of the previous run. All nodes start together, so a member that does not
 /// appear soon is not part of this run.

@@ -3,11 +3,11 @@
 //! Invariant: an event is exactly one line, whatever its text contains.
 
 use super::stderr;
-use crate::config::LogFormat;
-use crate::events::{Event, Level};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::SystemTime;
+use violet_base::config::LogFormat;
+use violet_base::events::{Event, Level};
 
 /// The most verbose enabled level, as an index into [`Level::ALL`].
 static LEVEL: AtomicU8 = AtomicU8::new(Level::Info as u8);

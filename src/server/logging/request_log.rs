@@ -2,24 +2,24 @@
 //! ID.
 //!
 //! Invariant: tracing only inspects datagrams, and the plaintexts that the outbox keeps. It therefore omits a coordinator's direct
-//! writes to replicas, which carry only the request's hash, and fragmented frames ([`crate::peer::fragments`]): a
+//! writes to replicas, which carry only the request's hash, and fragmented frames ([`violet_base::peer::fragments`]): a
 //! large value forwarded to a distant member shows only its arrival and reply. It omits the key of an encrypted request.
 //! When disabled, it costs one comparison per datagram.
 
 use super::stderr;
-use crate::cluster::link::{staged_body, streamed_message};
-use crate::config::Switch;
-use crate::node::Node;
-use crate::outbox::Destination;
-use crate::outbox::{Datagram, Lane, Outbox, Plaintext};
-use crate::peer::{Message, peek, peek_body};
-use crate::time::Instant;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use violet_client::wire::access::Sealed;
-use violet_client::wire::cluster::ClusterTag;
-use violet_client::wire::encryption::{EncryptedRequest, Received};
+use violet_base::config::Switch;
+use violet_base::peer::{Message, peek, peek_body};
+use violet_base::time::Instant;
 use violet_client::wire::{self, Accept, Format, MessageId, Operation, Status};
+use violet_core::cluster::link::{staged_body, streamed_message};
+use violet_core::node::Node;
+use violet_core::outbox::Destination;
+use violet_core::outbox::{Datagram, Lane, Outbox, Plaintext};
+use violet_wire::access::Sealed;
+use violet_wire::cluster::ClusterTag;
+use violet_wire::encryption::{EncryptedRequest, Received};
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
@@ -126,7 +126,7 @@ fn decode_reply(reply: &[u8]) -> Option<(MessageId, Status)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use violet_client::wire::Response;
+    use violet_wire::Response;
 
     #[test]
     fn replies_decode_in_both_wire_formats() {

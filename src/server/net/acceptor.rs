@@ -6,11 +6,11 @@
 pub(crate) mod unproven;
 
 use crate::system::descriptors::Port;
-use crate::time::{Duration, Instant};
 use mio::net::{TcpListener, TcpStream};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use violet_base::time::{Duration, Instant};
 
 /// Connections that the kernel keeps until they are accepted.
 pub(crate) const BACKLOG: usize = 1_024;

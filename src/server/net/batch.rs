@@ -5,15 +5,15 @@
 //! by their bytes, and the pool bounds the total. Slots are mapped directly and become resident only when written, except
 //! for the first few of the listener, which share the pages of the heap.
 
-use crate::ids::OwnAddress;
-use crate::outbox::Datagram;
-use crate::time::Instant;
 use memmap2::MmapMut;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
+use violet_base::ids::OwnAddress;
+use violet_base::time::Instant;
+use violet_core::outbox::Datagram;
 
 /// Bytes of a slot: more than the longest datagram (65,507 over IPv4, 65,527 over IPv6), so that
 /// nothing legal is ever cut.

@@ -1,7 +1,7 @@
 //! The counts that receive and send calls return.
 
-use crate::metrics::Metric;
-use crate::outbox::Outbox;
+use violet_base::metrics::Metric;
+use violet_core::outbox::Outbox;
 
 /// The result of a receive call, apart from its datagrams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

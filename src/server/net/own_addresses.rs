@@ -5,9 +5,9 @@
 //! datagram's destination, and accepts a source address for sending; in between, the core carries a number for it
 //! ([`OwnAddress`]). A node that listens on one address needs none of this.
 
-use crate::ids::OwnAddress;
 use std::net::IpAddr;
 use std::sync::OnceLock;
+use violet_base::ids::OwnAddress;
 
 /// The local addresses that have received requests, numbered from 1. For an address that does not fit the table, the
 /// route to the client determines the reply's source.

@@ -6,11 +6,11 @@
 
 use super::batch::{Batch, Received};
 use super::moved::{Intake, Sent};
-use crate::ids::OwnAddress;
-use crate::outbox::{Lane, Outbox};
 use crate::system::clock::Clock;
 use mio::net::UdpSocket;
 use std::io;
+use violet_base::ids::OwnAddress;
+use violet_core::outbox::{Lane, Outbox};
 
 /// Fills an empty batch with what is waiting.
 ///

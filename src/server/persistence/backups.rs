@@ -1,5 +1,5 @@
 //! The files of other masters' segments, in `backups/` of the data directory, and the threads that write, fsync and scrub them.
-//! What is written and when is decided in [`crate::backup::store`].
+//! What is written and when is decided in [`violet_store::backup::store`].
 //!
 //! Invariant: a failed write or fsync is never reported to a master as done. A full disk is retried, a lost file is quarantined,
 //! and any other error ends the process.
@@ -8,16 +8,10 @@ mod reserve;
 
 use super::data::{DataError, open_file};
 use super::disk::{DISK_STATUS, create, report};
-use crate::backup::Name;
-use crate::backup::store::{Lane, Task};
 use crate::data_plane::job::Runner;
-use crate::log::Outcome;
 use crate::logging::stderr;
-use crate::metrics::times::Timer;
-use crate::node::Node;
 use crate::spawn;
 use crate::system::page_cache::open_uncached;
-use crate::time::Instant;
 use crossbeam_utils::sync::{Parker, Unparker};
 use reserve::Reserve;
 use std::fs::{self, File};
@@ -28,6 +22,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use violet_base::metrics::times::Timer;
+use violet_base::time::Instant;
+use violet_core::node::Node;
+use violet_store::backup::Name;
+use violet_store::backup::store::{Lane, Task};
+use violet_store::log::Outcome;
 
 /// How long a thread sleeps unless it is woken.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -305,7 +305,7 @@ fn execute(node: &Node, files: &SegmentFiles, task: &Task) -> Outcome {
     Outcome::Done
 }
 
-/// Keeps a lack of descriptors or memory from counting as damage; see [`ReadCopy`](crate::backup::ReadCopy).
+/// Keeps a lack of descriptors or memory from counting as damage; see [`ReadCopy`](violet_store::backup::ReadCopy).
 fn classify(error: io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EINTR) => ErrorKind::ResourceBusy.into(),

@@ -3,13 +3,13 @@
 //! Invariant: one process at a time uses a directory, and its slots are numbered without gaps.
 
 pub use super::disk::NewLog;
-use crate::log::{Damage, MISSING_MAX, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
+use violet_store::log::{Damage, MISSING_MAX, PAGE_BYTES, SEGMENT_BYTES, Slots, slot_name};
 
 /// Only the node's user may read values.
 const FILE_MODE: u32 = 0o600;
@@ -111,7 +111,7 @@ pub fn damaged_files(directory: &Path) -> Result<Files, DataError> {
     Ok(Files { _locks: locks(directory)?, ..Files::list(directory, false, MISSING_MAX)? })
 }
 
-/// Opens a directory read-only for [`PersistedState::peek`](crate::node::metadata::persisted_state::PersistedState::peek).
+/// Opens a directory read-only for [`PersistedState::peek`](violet_core::node::metadata::persisted_state::PersistedState::peek).
 pub(crate) fn files_to_peek(directory: &Path) -> Result<Files, DataError> {
     files(directory).or_else(|_| damaged_files(directory))
 }

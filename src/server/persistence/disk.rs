@@ -4,7 +4,7 @@
 //! Every slot is a preallocated file, so that a write needs no directory fsync and, except on copy-on-write filesystems,
 //! no new space. While writes fail for lack of space, or the directory is moved away, the node is read-only:
 //! its memory may hold the only copy of the data. The process exits if the directory itself is deleted, and after any other
-//! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`crate::log`].
+//! I/O error, which leaves the state of the disk unknown. What is written and when is decided in [`violet_store::log`].
 //!
 //! `O_DIRECT` is not used, because this thread would wait for every write.
 //!
@@ -22,22 +22,12 @@ pub(crate) use repair::{plan_repair, repair};
 use super::backups::SegmentFiles;
 use super::data::{DataError, Files, lock_directory, open_file, take};
 use super::readers::OpenSlots;
-use crate::config::Config;
 use crate::data_plane::job::Runner;
-use crate::log::{
-    Damage, Entry, Log, Outcome, SEGMENT_BYTES, Slots, Superseded, Task, Times, Writer, slot_name,
-};
 use crate::logging::stderr;
-use crate::metrics::Sheet;
-use crate::metrics::times::Timer;
-use crate::node::Node;
-use crate::node::disk::{DiskPlane, Restored, Start};
-use crate::node::metadata::persisted_state::PersistedState;
 use crate::persistence::progress::ReportingSlots;
 use crate::spawn;
 use crate::system::clock::Clock;
 use crate::system::page_cache;
-use crate::time::{Duration, Instant};
 use crossbeam_utils::sync::{Parker, Unparker};
 use inventory::{Inventory, Loss};
 use progress::ProgressLines;
@@ -50,7 +40,17 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use violet_base::config::Config;
+use violet_base::metrics::Sheet;
+use violet_base::metrics::times::Timer;
+use violet_base::time::{Duration, Instant};
 use violet_cli_support::text::shown;
+use violet_core::node::Node;
+use violet_core::node::disk::{DiskPlane, Restored, Start};
+use violet_core::node::metadata::persisted_state::PersistedState;
+use violet_store::log::{
+    Damage, Entry, Log, Outcome, SEGMENT_BYTES, Slots, Superseded, Task, Times, Writer, slot_name,
+};
 use zero_ahead::ZeroAhead;
 
 /// How long entries are batched before a write, normally and under load. Under load they are written while still in

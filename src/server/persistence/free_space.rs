@@ -1,7 +1,5 @@
 //! Tells the node how much space its filesystem has. It has its own thread, because `statvfs` can hang with the disk.
 
-use crate::node::Node;
-use crate::node::local_capacity::Filesystem;
 use crate::spawn;
 use flume::RecvTimeoutError;
 use std::io;
@@ -9,6 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use violet_core::node::Node;
+use violet_core::node::local_capacity::Filesystem;
 
 /// The interval between measurements, which matches that of the node's capacity reports.
 const MEASURE_EVERY: Duration = Duration::from_millis(500);

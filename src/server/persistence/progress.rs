@@ -1,7 +1,7 @@
 //! Reports the progress of a scan of the log, so that a starting node can send heartbeats meanwhile.
 
-use crate::log::Slots;
 use std::io;
+use violet_store::log::Slots;
 
 /// Slots that report each completed read as progress.
 pub(crate) struct ReportingSlots<'a> {

@@ -5,10 +5,6 @@
 
 use super::data::open_file;
 use crate::data_plane::job::{ReadQueue, Runner, ThreadSignals};
-use crate::log::slot_name;
-use crate::metrics::Metric;
-use crate::node::{COLD_READS_MAX, Node};
-use crate::outbox::ColdRead;
 use crate::spawn;
 use crate::system::descriptors::open_slots_max;
 use crate::system::page_cache;
@@ -21,6 +17,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use violet_base::metrics::Metric;
+use violet_core::node::{COLD_READS_MAX, Node};
+use violet_core::outbox::ColdRead;
+use violet_store::log::slot_name;
 
 /// Reads that one thread has in flight.
 const BATCH_READS_MAX: usize = 32;

@@ -3,8 +3,6 @@
 //! Invariant: nothing is written or locked. A repair applies only to the bytes that are read.
 
 use super::loading::Source;
-use crate::log::{Log, RepairPlan, Slots};
-use crate::node::Node;
 use crate::persistence::backups::SegmentFiles;
 use crate::persistence::data::{self, DataError, Files};
 use crate::persistence::disk::{Opening, plan_repair};
@@ -12,6 +10,8 @@ use crate::system::clock::Clock;
 use crate::warn;
 use std::path::Path;
 use std::sync::Arc;
+use violet_core::node::Node;
+use violet_store::log::{Log, RepairPlan, Slots};
 
 /// The source of a dry run.
 #[derive(Default)]

@@ -2,13 +2,13 @@
 //!
 //! A slow replay also looks up the seed list again, on its own thread, because the other members may move meanwhile.
 
-use crate::config::Config;
-use crate::control::heartbeat::Heartbeat;
-use crate::node::Boot;
 use crate::startup;
 use crate::system::clock::Clock;
-use crate::time::{Duration, Instant};
 use std::net::{SocketAddr, UdpSocket};
+use violet_base::config::Config;
+use violet_base::time::{Duration, Instant};
+use violet_core::control::heartbeat::Heartbeat;
+use violet_core::node::Boot;
 
 /// The interval between DNS lookups of the seeds, well below the default `forget-after-ms`. A shorter replay starts no
 /// thread.

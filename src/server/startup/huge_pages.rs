@@ -4,7 +4,7 @@
 //! outside any budget. Invariant: this overhead is either disabled (Linux 6.18 and later) or deducted from the memory
 //! limit.
 
-use crate::config::Config;
+use violet_base::config::Config;
 
 /// THP overhead of the heaps, measured in a full node with 64 MiB.
 const HEAPS_MIB: u64 = 12;
@@ -23,7 +23,7 @@ pub fn keep_for_values() -> u64 {
 /// Gives a node with one worker the dense heap, process-wide. Several workers would contend for its lock.
 pub fn use_for_heap(config: &Config) {
     if matches!(crate::worker_count(config), Ok(1)) {
-        crate::allocator::use_dense_heap();
+        violet_base::allocator::use_dense_heap();
     }
 }
 

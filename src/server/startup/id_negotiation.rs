@@ -3,17 +3,17 @@
 //! Invariant: nothing in the data directory is modified.
 
 use super::heartbeat::HeartbeatSender;
-use crate::config::Config;
-use crate::control::id_negotiation::{ASK_EVERY, IdNegotiation, Refusal};
-use crate::node::Boot;
-use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::JOINED_BYTES_MAX;
 use crate::persistence::data;
 use crate::persistence::progress::ReportingSlots;
 use crate::system::clock::Clock;
 use std::cell::RefCell;
 use std::net::UdpSocket;
+use violet_base::config::Config;
+use violet_base::peer::JOINED_BYTES_MAX;
 use violet_cli_support::signals::uninterrupted;
+use violet_core::control::id_negotiation::{ASK_EVERY, IdNegotiation, Refusal};
+use violet_core::node::Boot;
+use violet_core::node::metadata::persisted_state::PersistedState;
 
 /// Fills in the identity of `boot` and of the heartbeats.
 ///

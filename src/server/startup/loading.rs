@@ -1,13 +1,5 @@
 //! Builds the node and replays its log, which it repairs if necessary. If the data does not fit, it tries again in ways that need less memory.
 
-use crate::config::Config;
-use crate::control::{Control, Planes};
-use crate::log::{Damage, Geometry, Log, ReplayError, SEGMENT_BYTES, Slots, Superseded};
-use crate::metrics::Metrics;
-use crate::node::disk::{Restored, new_log};
-use crate::node::metadata::healing::has_other_copies;
-use crate::node::metadata::persisted_state::PersistedState;
-use crate::node::{Boot, Node, memory};
 use crate::persistence::data::{self, DataError};
 use crate::persistence::disk::{Disk, Opening, repair};
 use crate::persistence::progress::ReportingSlots;
@@ -15,6 +7,14 @@ use crate::system::clock::Clock;
 use crate::warn;
 use std::path::Path;
 use std::sync::Arc;
+use violet_base::config::Config;
+use violet_base::metrics::Metrics;
+use violet_core::control::{Control, Planes};
+use violet_core::node::disk::{Restored, new_log};
+use violet_core::node::metadata::healing::has_other_copies;
+use violet_core::node::metadata::persisted_state::PersistedState;
+use violet_core::node::{Boot, Node, memory};
+use violet_store::log::{Damage, Geometry, Log, ReplayError, SEGMENT_BYTES, Slots, Superseded};
 
 /// A node with its data.
 pub(crate) struct Loaded<T> {

@@ -5,18 +5,18 @@
 
 use super::dry_run::DryRun;
 use super::loading::load_to_fit;
-use crate::config::{Config, Consistency};
-use crate::control::id_negotiation::IdNegotiation;
-use crate::log::{Damage, Entry, ReplayError, SEGMENT_BYTES, Slots, read_newest_entry};
-use crate::node::Boot;
-use crate::node::metadata::persisted_state::PersistedState;
 use crate::persistence::data::{self, DataError};
-use crate::requests::strict::has_backups;
 use crate::{StartError, warn, worker_count};
 use rustix::fs::{Access, access, statvfs};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
+use violet_base::config::{Config, Consistency};
+use violet_core::control::id_negotiation::IdNegotiation;
+use violet_core::node::Boot;
+use violet_core::node::metadata::persisted_state::PersistedState;
+use violet_core::requests::strict::has_backups;
+use violet_store::log::{Damage, Entry, ReplayError, SEGMENT_BYTES, Slots, read_newest_entry};
 
 /// Checks the memory, the ports and the data directory.
 ///

@@ -1,8 +1,8 @@
 //! Startup warnings about system limits that are too low for the settings. Each names its remedy.
 
-use crate::config::{Config, MEMORY_MIB_MIN};
 use crate::net::sockets::Granted;
 use crate::system::cgroup::MemoryLimit;
+use violet_base::config::{Config, MEMORY_MIB_MIN};
 
 const MIB: u64 = 1024 * 1024;
 /// How far the resident set may exceed `memory-mib`.

@@ -5,16 +5,16 @@
 //! Invariant: a test fails only on evidence: a refused option, a datagram in the wrong place, or one that stays lost while plain
 //! ones arrive. Delay, random loss and a firewall change no setting.
 
-use crate::config::{Config, CutFrames, Lanes, Switch};
-use crate::metrics::Metrics;
 use crate::net::sockets::{OpenError, Plan, Sharing, Sockets};
 use crate::net::transport::{Means, Sender};
-use crate::outbox::{Lane, Outbox};
-use crate::peer::{DATAGRAM_FRAME_BYTES_MAX, GOSSIP_MAGIC, JOINED_BYTES_MAX, PEER_MAGIC};
 use rustix::io::Errno;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
+use violet_base::config::{Config, CutFrames, Lanes, Switch};
+use violet_base::metrics::Metrics;
+use violet_base::peer::{DATAGRAM_FRAME_BYTES_MAX, GOSSIP_MAGIC, JOINED_BYTES_MAX, PEER_MAGIC};
+use violet_core::outbox::{Lane, Outbox};
 
 /// The retry interval of a test. On a working system, the first attempt arrives at once.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(10);

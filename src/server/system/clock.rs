@@ -4,8 +4,8 @@
 //! Unlike the standard library's clock it counts suspended time, so a resumed node detects the pause and does not lag
 //! its peers.
 
-use crate::time::Instant;
 use rustix::time::{ClockId, clock_gettime};
+use violet_base::time::Instant;
 
 /// Yields the `now` that is handed to the core.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,8 @@
 //! Random numbers from the operating system.
 
-use crate::peer::bulk::NONCE_BYTES;
 use rand::TryRng;
 use rand::rngs::SysRng;
+use violet_base::peer::bulk::NONCE_BYTES;
 
 /// A random nonce for a handshake. `None` if the system's generator fails, which fails the connection.
 pub(crate) fn new_nonce() -> Option<[u8; NONCE_BYTES]> {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::data_plane::ingress::{Ingress, Intended};
 use crate::net::sockets::MemberLanes;
-use crate::requests::shared::queue_delay::FLOODERS_AGE_MAX;
+use violet_core::requests::shared::queue_delay::FLOODERS_AGE_MAX;
 
 /// These fit into the smallest receive buffer that Linux grants by default.
 const BACKLOG: usize = 440;
@@ -27,7 +27,7 @@ impl Lanes {
     /// A heavy sender's old backlog, and then one light request, wait in the common buffer. The sender has just been isolated.
     fn flooded() -> Self {
         let Sockets { address, members, clients, flooders, senders, .. } =
-            open("127.0.0.1:0", crate::config::Lanes::Steered);
+            open("127.0.0.1:0", violet_base::config::Lanes::Steered);
         let (poll, metrics) = (Poll::new().expect("a poll"), Metrics::default());
         let (inlet, _) =
             GossipInlet::new(Arc::new(Waker::new(poll.registry(), controller::WAKER).expect("a waker")));

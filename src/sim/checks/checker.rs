@@ -41,11 +41,11 @@ pub use story::{name_of, tell};
 use crate::checks::history::{Action, History, Op, OpId, Seen};
 use crate::checks::oracle::UsageTotals;
 use crate::faults::fault_log::Window;
-use crate::time::{Duration, Instant};
 use crate::world::host::Host;
 use exemptions::Exemptions;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
+use violet_base::time::{Duration, Instant};
 
 /// A request executes at most this long after its last datagram: the nodes' timeouts plus network delay.
 pub const EFFECT_WITHIN: Duration = Duration::from_millis(6_500);

@@ -9,15 +9,15 @@
 
 use crate::checks::checker::{self, Violation, name_of};
 use crate::checks::history::{Action, History};
-use crate::ids::Version;
-use crate::requests::strict::status::StrictStatus;
-use crate::storage::digest::ALL_LEAVES;
-use crate::time::{Duration, Instant};
 use crate::world::World;
 use crate::world::host::{Host, Report, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_base::time::{Duration, Instant};
+use violet_core::requests::strict::status::StrictStatus;
+use violet_store::storage::digest::ALL_LEAVES;
+use violet_wire::Key;
 
 /// A record without its value, as (version, is a tombstone).
 type Mark = (Version, bool);

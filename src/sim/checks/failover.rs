@@ -3,10 +3,11 @@
 //! Each of several keys has one reader and one writer. They send through one node, and retry every 50 ms.
 
 use crate::checks::history::{Action, OpId, Seen};
-use crate::time::{Duration, Instant};
 use crate::world::World;
 use crate::world::client::{Client, ClientProfile, key_of};
-use violet_client::{Format, RetryPolicy};
+use violet_base::time::{Duration, Instant};
+use violet_client::RetryPolicy;
+use violet_wire::Format;
 
 /// Enough keys that a node has every position in some key's chain.
 const KEYS: usize = 16;

@@ -3,12 +3,12 @@
 //! Invariant: a node's eviction floor counts only if it rose during a client's `flush_all`, or on a cache that was short of memory.
 //! The checkers report whatever another floor hides as lost.
 
-use crate::config::WhenFull;
 use crate::faults::fault_log::Window;
-use crate::ids::Version;
-use crate::replica::eviction::ACTIVATED;
-use crate::time::{Duration, Instant};
 use crate::world::host::Host;
+use violet_base::config::WhenFull;
+use violet_base::ids::Version;
+use violet_base::time::{Duration, Instant};
+use violet_core::replica::eviction::ACTIVATED;
 
 /// A node continues a flush for at most this long after its client has given up.
 const FLUSH_ENDS_WITHIN: Duration = Duration::from_secs(3);

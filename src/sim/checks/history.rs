@@ -8,12 +8,12 @@
 
 use crate::checks::floors::Floors;
 use crate::faults::fault_log::{FaultLog, OutageKind, Strain, Window};
-use crate::ids::{RequestKey, Version};
-use crate::peer::Write;
-use crate::time::{Duration, Instant};
 use crate::world::host::{Host, State};
 use std::collections::{BTreeMap, BTreeSet};
-use violet_client::{Key, Status};
+use violet_base::ids::{RequestKey, Version};
+use violet_base::peer::Write;
+use violet_base::time::{Duration, Instant};
+use violet_wire::{Key, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The time that a resumed process is given to catch up on missed writes before it counts as available.
@@ -366,8 +366,8 @@ impl History {
             Some(Action::Put { value, .. }) => value.to_vec(),
             _ => Vec::new(),
         };
-        let value = Some(violet_client::Value { bytes: &bytes, version: 0 });
-        self.note_write(&Write { key, version, value, form: crate::ids::Form::Plain, request });
+        let value = Some(violet_wire::Value { bytes: &bytes, version: 0 });
+        self.note_write(&Write { key, version, value, form: violet_base::ids::Form::Plain, request });
     }
 
     /// Whether a removal of a key, perhaps a retry of an old one, came after this version and before then.

@@ -1,9 +1,9 @@
 //! The invariant against metastable failures: without load and faults, the traffic between nodes returns to its idle rate.
 
-use crate::metrics::Metric;
-use crate::metrics::traffic::FrameKind;
-use crate::time::Duration;
 use crate::world::World;
+use violet_base::metrics::Metric;
+use violet_base::metrics::traffic::FrameKind;
+use violet_base::time::Duration;
 
 /// The time that a cluster gets for it.
 pub const IDLE_WITHIN: Duration = Duration::from_secs(15);

@@ -4,8 +4,8 @@
 //! Requests whose outcome is not known may take effect at any time after they were made, or never. The search is
 //! bounded; a history with too much concurrency is *unknown*, not wrong.
 
-use crate::time::Instant;
 use std::collections::BTreeSet;
+use violet_base::time::Instant;
 
 /// What one request did, as a step on the state "which value is there".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,9 +20,9 @@ pub use exceptions::Exceptions;
 pub use usage::{Usage, UsageTotals};
 
 use crate::faults::fault_log::Window;
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use std::fmt::{self, Display, Formatter};
+use violet_base::time::{Duration, Instant};
 
 /// At rest, a key lacks its last acknowledged value.
 pub const NO_LOSS: &str = "acknowledged writes persist";

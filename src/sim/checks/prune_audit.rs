@@ -8,15 +8,15 @@
 //! Invariant: no fault exempts a record, and neither does a copy that survives on another node.
 
 use crate::checks::checker::Violation;
-use crate::config::Consistency;
-use crate::ids::Version;
-use crate::storage::Meta;
-use crate::storage::digest::Digest;
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use crate::world::host::Host;
 use std::collections::BTreeMap;
-use violet_client::Key;
+use violet_base::config::Consistency;
+use violet_base::ids::Version;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Meta;
+use violet_store::storage::digest::Digest;
+use violet_wire::Key;
 
 /// The claim that it checks.
 pub const PRUNED_IS_OBSOLETE: &str = "only replaced or removed records are pruned";

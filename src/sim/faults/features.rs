@@ -5,12 +5,12 @@
 //! With `--plain` or `--timeline` the seed draws no features. An upgrade from a release without items has no items,
 //! eviction or flushes, because they end rollback.
 
-use crate::config::{Config, Consistency, Durability, PeerEncryption, Switch, Values, WhenFull};
 use crate::faults::profile::{FaultProfile, Variant};
 use crate::faults::release::Release;
-use crate::peer::ENCRYPTION_SINCE;
 use crate::runs::generator::Cluster;
 use crate::runs::swarm::Options;
+use violet_base::config::{Config, Consistency, Durability, PeerEncryption, Switch, Values, WhenFull};
+use violet_base::peer::ENCRYPTION_SINCE;
 use violet_link::Rng;
 
 /// What the seed chooses beside faults and tuning.
@@ -204,7 +204,7 @@ impl Features {
     /// Turns them on in the settings of a node.
     pub fn apply(&self, config: &mut Config) {
         (config.consistency, config.backups, config.values) = (self.consistency, self.backups, self.values);
-        (config.peer_encryption, config.scan) = (self.encryption, crate::config::ScanAccess::On);
+        (config.peer_encryption, config.scan) = (self.encryption, violet_base::config::ScanAccess::On);
         if let Some(durability) = self.durability {
             (config.data, config.durability) = (Some("yes".into()), durability);
         }

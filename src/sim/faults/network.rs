@@ -3,7 +3,7 @@
 //! Invariant: at most one partition or set of cuts and one size limit are active at a time, and clients reach every node.
 
 use super::{Fault, Faults};
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 use violet_link::Rng;
 
 /// Long enough for the sides to remove each other with default settings.

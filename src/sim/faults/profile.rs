@@ -2,8 +2,8 @@
 //!
 //! Invariant: a profile selects faults, and does not relax the consistency model.
 
-use crate::time::Duration;
 use crate::world::network::quiet;
+use violet_base::time::Duration;
 use violet_link::{Jitter, Loss, Rng, Settings};
 
 /// The mix of faults that a run injects.

@@ -4,9 +4,9 @@
 
 use super::{Fault, Faults, pick};
 use crate::faults::profile::{FaultProfile, Variant};
-use crate::time::{Duration, Instant};
 use crate::world::World;
 use crate::world::host::State;
+use violet_base::time::{Duration, Instant};
 use violet_link::Rng;
 
 /// How often an ambush looks for a new layout, and for how long.

@@ -1,7 +1,7 @@
 //! Memcached clients that offer values at a fixed rate, whatever the cluster answers.
 
-use crate::time::{Duration, Instant};
 use crate::world::World;
+use violet_base::time::{Duration, Instant};
 
 /// The values go to so many keys in turn.
 const KEYS: usize = 48;

@@ -8,8 +8,8 @@
 
 use crate::checks::checker::Violation;
 use crate::faults::fault_log::Window;
-use crate::time::{Duration, Instant};
 use crate::world::World;
+use violet_base::time::{Duration, Instant};
 use violet_link::Rng;
 
 /// The interval at which idle clients send a command.

@@ -10,11 +10,11 @@ mod scan;
 mod transport;
 
 use crate::faults::features::{Entry, Features, Verb};
-use crate::time::{Duration, Instant};
 use crate::world::World;
 use crate::world::host::State;
 use history::{Answer, Call, Command, Copies, Form, KeyHistory, Kind, Round};
 use transport::Caller;
+use violet_base::time::{Duration, Instant};
 use violet_link::Rng;
 
 /// The interval at which replies are collected and rounds begin.

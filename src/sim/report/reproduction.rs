@@ -6,11 +6,11 @@
 
 use crate::checks::checker::name_of;
 use crate::checks::history::{Action, Op};
-use crate::config::{Config, Durability, RecordFormat, Values, WhenFull, WriteRule};
-use crate::log::Geometry;
-use crate::sorted::CompactSort;
-use crate::time::{Duration, Instant};
 use crate::world::{BEGIN, World};
+use violet_base::config::{Config, Durability, RecordFormat, Values, WhenFull, WriteRule};
+use violet_base::sorted::CompactSort;
+use violet_base::time::{Duration, Instant};
+use violet_store::log::Geometry;
 
 /// What 'nodes' waits before the first command.
 const SETTLE: Duration = Duration::from_secs(2);

@@ -1,10 +1,10 @@
 //! What a traced run prints: one line for each datagram.
 
-use crate::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
-use crate::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, peek};
 use crate::world::network::Place;
 use std::fmt::Write;
 use std::net::SocketAddr;
+use violet_base::peer::message::batched::{OutcomeEntry, ReadEntry, ReadResult, SlotEntry};
+use violet_base::peer::{GOSSIP_MAGIC, GroupEntry, Message, PEER_MAGIC, peek};
 use violet_client::wire::{self, Accept};
 
 /// What a datagram is there for.

@@ -7,16 +7,17 @@
 
 use crate::Bugs;
 use crate::checks::history::Action;
-use crate::config::Config;
 use crate::report::trace::Kind;
-use crate::time::Duration;
 use crate::world::World;
 use crate::world::client::{Client, ClientProfile, key_of};
 use crate::world::host::Plan;
 use crate::world::network::{Place, quiet};
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use violet_client::{Format, RetryPolicy};
+use violet_base::config::Config;
+use violet_base::time::Duration;
+use violet_client::RetryPolicy;
+use violet_wire::Format;
 
 /// Nodes, as many as the original had on its machines.
 pub const NODES: usize = 15;
@@ -207,9 +208,9 @@ impl Stage {
     }
 
     /// The key with this number among those for which node 0 has the wanted role, and that node.
-    fn choice(&self, number: usize, front_end: FrontEnd) -> (violet_client::Key, usize) {
+    fn choice(&self, number: usize, front_end: FrontEnd) -> (violet_wire::Key, usize) {
         let node = Place::Node(0).address();
-        let fits = |key: &violet_client::Key| {
+        let fits = |key: &violet_wire::Key| {
             let (list, replicas) = self.world.hosts[0].preference_list(key);
             let place = list.iter().position(|address| *address == node);
             match front_end {

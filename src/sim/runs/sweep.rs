@@ -8,9 +8,9 @@ mod trial;
 pub use case::Case;
 
 use crate::Bugs;
-use crate::time::Duration;
 use std::collections::BTreeMap;
 use trial::Outcome;
+use violet_base::time::Duration;
 
 /// A claim of the sweep.
 pub const PARTIAL_LOSS: &str = "brief partial loss fails no more requests than total loss";

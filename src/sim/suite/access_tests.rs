@@ -3,22 +3,22 @@
 //! The adversary withholds and replays datagrams, forges source addresses, and runs an echo service. Each injected bug must make
 //! some seed fail.
 
-use super::Bugs;
-use super::client::key_of;
-use super::host::CLIENT_KEY;
 use super::limit_tests::{CLIENT, Cluster, Sent};
-use super::world::BEGIN;
-use crate::metrics::Metric;
-use crate::outbox::Datagram;
-use crate::peer::GOSSIP_MAGIC;
-use crate::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
+use violet_base::metrics::Metric;
+use violet_base::peer::GOSSIP_MAGIC;
+use violet_base::time::Duration;
 use violet_client::pipeline::{Command, Completion, Datagrams, Engine, Flush, Options, Output};
 use violet_client::wire::encryption::{EncryptedRequest, Received};
 use violet_client::wire::{self, batch::Batch};
 use violet_client::{AccessKey, Format, MessageId, Operation, Refusal, Request, Status, Value};
+use violet_core::outbox::Datagram;
+use violet_sim::Bugs;
+use violet_sim::world::BEGIN;
+use violet_sim::world::client::key_of;
+use violet_sim::world::host::CLIENT_KEY;
 
 const NODES: usize = 4;
 const SEEDS: u64 = 4;

@@ -1,14 +1,14 @@
 //! Nodes that start apart must still become one cluster, whichever of them are on their lists, and however bad the
 //! network is: what keeps strangers out must not keep them from each other.
 
-use super::Bugs;
-use super::host::Plan;
-use super::network::quiet;
-use super::world::World;
-use crate::config::Config;
-use crate::log::Geometry;
-use crate::time::Duration;
+use violet_base::config::Config;
+use violet_base::time::Duration;
 use violet_link::Settings;
+use violet_sim::Bugs;
+use violet_sim::world::World;
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::quiet;
+use violet_store::log::Geometry;
 
 const NODES: usize = 15;
 /// All of them are started within this time.

@@ -1,17 +1,20 @@
 //! `backups`: the fault profiles are linearizable, a master may die at any step of a rollover, and injected bugs are detected.
 
-use super::Bugs;
-use super::profile::FaultProfile::{Churn, Disks, FarCrashes, Guests, Rough, Split};
-use super::report::story_of;
-use super::script::play;
 use super::strict_tests::{check_shows, options};
-use super::swarm::{self, Options};
+use violet_sim::Bugs;
+use violet_sim::faults::profile::FaultProfile::{Churn, Disks, FarCrashes, Guests, Rough, Split};
+use violet_sim::report::story_of;
+use violet_sim::runs::script::play;
+use violet_sim::runs::swarm::{self, Options};
 
 #[test]
 fn fault_profiles_are_linearizable() {
     for (profile, backups) in [(Rough, 2), (Split, 2), (Guests, 1), (Churn, 2), (Disks, 3)] {
-        let options =
-            Options { backups, size: Some(super::size::Size::exactly(5)), ..options(1_000, profile) };
+        let options = Options {
+            backups,
+            size: Some(violet_sim::faults::size::Size::exactly(5)),
+            ..options(1_000, profile)
+        };
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
     }
@@ -31,7 +34,7 @@ fn a_small_disk_stands_by_whenever_the_reports_arrive() {
 
 #[test]
 fn a_master_may_be_deposed_while_its_reply_is_in_flight() {
-    let trouble = crate::time::Duration::from_secs(10);
+    let trouble = violet_base::time::Duration::from_secs(10);
     let options = Options { backups: 2, trouble, ..options(87, FarCrashes) };
     let run = swarm::run(&options);
     assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));

@@ -4,17 +4,17 @@
 //! the nodes do to each other takes time. Clients stay with one node each, and a request counts to one of three shares:
 //! sent to the bad node, for a key that it holds, or neither.
 
-use super::Bugs;
-use super::client::{Client, ClientProfile, key_of};
-use super::history::Action;
-use super::host::Plan;
-use super::network::{Place, quiet};
-use super::world::World;
-use crate::config::Config;
-use crate::metrics::Metric;
-use crate::time::{Duration, Instant};
+use violet_base::config::Config;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
 use violet_client::{Format, RetryPolicy};
 use violet_link::Rng;
+use violet_sim::Bugs;
+use violet_sim::checks::history::Action;
+use violet_sim::world::World;
+use violet_sim::world::client::{Client, ClientProfile, key_of};
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::{Place, quiet};
 
 const NODES: usize = 15;
 const BAD: usize = 7;

@@ -3,23 +3,24 @@
 mod joins;
 mod sick_disks;
 
-use super::client::{Client, ClientProfile, key_of};
-use super::history::{Action, OpId, Seen};
-use super::host::{Plan, ReadFaults};
-use super::network::quiet;
-use super::world::{BEGIN, World};
-use super::{Bugs, convergence};
-use crate::config::{Config, Values};
-use crate::log::Geometry;
-use crate::metrics::Metric;
-use crate::node::Node;
-use crate::replica::cold::UNREADABLE_MAX;
-use crate::requests::shared::cold::{LONG_WAITERS_MAX, WAITERS_MAX};
-use crate::time::Duration;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use violet_base::config::{Config, Values};
+use violet_base::metrics::Metric;
+use violet_base::time::Duration;
 use violet_client::wire::{self, Context};
 use violet_client::{Format, Key, MessageId, Operation, Request, RetryPolicy, Status, Value};
+use violet_core::node::Node;
+use violet_core::replica::cold::UNREADABLE_MAX;
+use violet_core::requests::shared::cold::{LONG_WAITERS_MAX, WAITERS_MAX};
+use violet_sim::Bugs;
+use violet_sim::checks::convergence;
+use violet_sim::checks::history::{Action, OpId, Seen};
+use violet_sim::world::client::{Client, ClientProfile, key_of};
+use violet_sim::world::host::{Plan, ReadFaults};
+use violet_sim::world::network::quiet;
+use violet_sim::world::{BEGIN, World};
+use violet_store::log::Geometry;
 
 const CLIENTS: usize = 20;
 const VALUE_BYTES: usize = 9_000;

@@ -1,7 +1,7 @@
 //! Damaged logs heal without an operator.
 
-use super::disk::Harm;
-use super::script::play;
+use violet_sim::disk::Harm;
+use violet_sim::runs::script::play;
 
 /// Damages one node of three again and again: while it runs, after a stop, after a kill, and with all nodes down.
 fn check_heals(settings: &str) {

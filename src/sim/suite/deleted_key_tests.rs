@@ -1,8 +1,9 @@
 //! Deleted keys stay deleted, and loaded keys stay, through what operators do. The oracle and the prune audit find the bugs that break this.
 
-use super::oracle::{NO_LOSS, NO_REVIVAL};
-use super::prune_audit::PRUNED_IS_OBSOLETE;
-use super::{Bugs, script};
+use violet_sim::Bugs;
+use violet_sim::checks::oracle::{NO_LOSS, NO_REVIVAL};
+use violet_sim::checks::prune_audit::PRUNED_IS_OBSOLETE;
+use violet_sim::runs::script;
 
 /// Tests that a scenario breaks these claims with one injected bug. `script_tests` plays it without.
 macro_rules! breaks {

@@ -1,16 +1,17 @@
 //! Slow and full disks: the log buffer stays bounded, reads stay current, and the node recovers.
 
-use super::client::{Client, ClientProfile, key_of};
-use super::history::{Action, OpId, Seen};
-use super::host::{DiskState, Host, Plan};
-use super::network::quiet;
-use super::world::World;
-use super::{Bugs, convergence};
-use crate::config::{Config, Consistency};
-use crate::log::{Geometry, LogState};
-use crate::metrics::Metric;
-use crate::time::Duration;
+use violet_base::config::{Config, Consistency};
+use violet_base::metrics::Metric;
+use violet_base::time::Duration;
 use violet_client::{Format, Key, RetryPolicy, Status};
+use violet_sim::Bugs;
+use violet_sim::checks::convergence;
+use violet_sim::checks::history::{Action, OpId, Seen};
+use violet_sim::world::World;
+use violet_sim::world::client::{Client, ClientProfile, key_of};
+use violet_sim::world::host::{DiskState, Host, Plan};
+use violet_sim::world::network::quiet;
+use violet_store::log::{Geometry, LogState};
 
 const KEYS: usize = 20;
 const VALUE_BYTES: usize = 9_000;

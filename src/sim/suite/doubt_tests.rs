@@ -1,7 +1,7 @@
 //! Coordinators that read before they evaluate: a client must see the difference if they do not.
 
-use super::Bugs;
 use super::strict_tests::check_shows;
+use violet_sim::Bugs;
 
 macro_rules! shows {
     ($($bug:ident: $scenario:literal, $wrong:literal;)*) => {$(

@@ -1,16 +1,16 @@
 //! Encryption and read-only keys against an adversary who records, alters, replays and reflects datagrams. Each injected bug
 //! must be found.
 
-use super::Bugs;
 use super::access_tests::{Run, client_of};
-use super::host::READ_ONLY_KEY;
 use super::limit_tests::{CLIENT, Cluster, Sent, put, request, status};
-use crate::metrics::Metric;
-use crate::outbox::{Datagram, Lane};
-use crate::peer::PEER_MAGIC;
-use crate::time::Duration;
+use violet_base::metrics::Metric;
+use violet_base::peer::PEER_MAGIC;
+use violet_base::time::Duration;
 use violet_client::pipeline::Command;
 use violet_client::{Operation, Status};
+use violet_core::outbox::{Datagram, Lane};
+use violet_sim::Bugs;
+use violet_sim::world::host::READ_ONLY_KEY;
 
 const REQUIRED: &[(&str, &str)] = &[("peer-encryption", "require"), ("replicas", "1")];
 const SECRET: &[u8] = b"planted secret";

@@ -1,14 +1,14 @@
 //! Runs whose seeds draw their features: the combinations are supported and all occur, and faults between features are found.
 
-use super::features::Features;
-use super::profile::FaultProfile;
-use super::report::story_of;
-use super::swarm::{self, Options};
-use super::{Bugs, command};
-use crate::config::Config;
-use crate::log::Geometry;
-use crate::release::Release;
 use std::collections::BTreeSet;
+use violet_base::config::Config;
+use violet_sim::faults::features::Features;
+use violet_sim::faults::profile::FaultProfile;
+use violet_sim::faults::release::Release;
+use violet_sim::report::story_of;
+use violet_sim::runs::swarm::{self, Options};
+use violet_sim::{Bugs, command};
+use violet_store::log::Geometry;
 
 fn options(seed: u64, flags: &str) -> Options {
     let words = std::iter::once("sim").chain(flags.split_whitespace());
@@ -73,8 +73,12 @@ fn every_release_is_upgraded_in_every_mode_that_it_has() {
             );
             if let Some(index) = index {
                 let options = options(1 + index as u64, "--profile upgrades");
-                let run = crate::swarm::run(&options);
-                assert!(run.findings.violations.is_empty(), "{}", crate::report::story_of(&run, &options));
+                let run = violet_sim::runs::swarm::run(&options);
+                assert!(
+                    run.findings.violations.is_empty(),
+                    "{}",
+                    violet_sim::report::story_of(&run, &options)
+                );
             }
         }
     }

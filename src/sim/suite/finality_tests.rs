@@ -1,11 +1,11 @@
 //! A reply is final: refused writes have no effect, and deleted keys stay deleted.
 
-use super::Bugs;
-use super::features::Draw;
-use super::profile::FaultProfile::{self, Churn, Full, Rolling, Sick};
-use super::script::{play, play_with};
-use super::swarm::{self, Options};
 use super::tests::{check_reads_as_written, options};
+use violet_sim::Bugs;
+use violet_sim::faults::features::Draw;
+use violet_sim::faults::profile::FaultProfile::{self, Churn, Full, Rolling, Sick};
+use violet_sim::runs::script::{play, play_with};
+use violet_sim::runs::swarm::{self, Options};
 
 /// A member that withdrew would count as absent, which hides the other rules.
 fn without_withdrawals() -> Bugs {
@@ -79,11 +79,12 @@ fn random_seeds_find_missing_handovers_long_run() {
 /// In this run two of four members remove the other two, which notice nothing, and then delete a key.
 #[test]
 fn a_member_that_half_the_cluster_has_removed_serves_no_deleted_key() {
-    let (size, trouble) = (Some(super::size::Size::exactly(4)), crate::time::Duration::from_secs(10));
+    let (size, trouble) =
+        (Some(violet_sim::faults::size::Size::exactly(4)), violet_base::time::Duration::from_secs(10));
     let options = Options {
         size,
         trouble,
-        geometry: crate::log::Geometry::STANDARD,
+        geometry: violet_store::log::Geometry::STANDARD,
         draw: Draw::All,
         ..options(9_600_161, None)
     };

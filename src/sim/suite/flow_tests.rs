@@ -1,12 +1,12 @@
 //! Flow control: traffic returns to its idle rate, and the swarm finds a cluster without flow control.
 
-use super::Bugs;
-use super::profile::FaultProfile;
-use super::script::play;
-use super::swarm::overload::RETURNS_TO_IDLE;
-use super::swarm::{self, Options};
 use super::tests::{check, check_changes, options};
-use crate::config::Consistency;
+use violet_base::config::Consistency;
+use violet_sim::Bugs;
+use violet_sim::faults::profile::FaultProfile;
+use violet_sim::runs::script::play;
+use violet_sim::runs::swarm::overload::RETURNS_TO_IDLE;
+use violet_sim::runs::swarm::{self, Options};
 
 fn never_idles(options: &Options) -> bool {
     swarm::run(options).findings.violations.iter().any(|violation| violation.claim == RETURNS_TO_IDLE)
@@ -30,7 +30,8 @@ fn blind_resends_are_found_in_both_modes() {
 #[test]
 #[ignore = "it runs up to 200 seeds of all profiles"]
 fn random_seeds_find_blind_resends_long_run() {
-    let (bugs, draw) = (Bugs { links_resend_blindly: true, ..Bugs::default() }, super::features::Draw::All);
+    let (bugs, draw) =
+        (Bugs { links_resend_blindly: true, ..Bugs::default() }, violet_sim::faults::features::Draw::All);
     let seed = (0..200).find(|seed| never_idles(&Options { bugs, draw, ..options(*seed, None) }));
     println!("found by seed {}", seed.expect("one of 200 seeds"));
 }

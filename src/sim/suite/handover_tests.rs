@@ -1,13 +1,14 @@
 //! Planned changes under a load of increments: each counts once, and none waits for the failure timeout.
 
-use super::host::{Host, Plan};
-use super::network::quiet;
-use super::world::World;
-use super::{Bugs, convergence};
-use crate::config::{Config, Setting};
-use crate::log::Geometry;
-use crate::time::{Duration, Instant};
+use violet_base::config::{Config, Setting};
+use violet_base::time::{Duration, Instant};
 use violet_link::{Jitter, Settings};
+use violet_sim::Bugs;
+use violet_sim::checks::convergence;
+use violet_sim::world::World;
+use violet_sim::world::host::{Host, Plan};
+use violet_sim::world::network::quiet;
+use violet_store::log::Geometry;
 
 const SUSPECT_AFTER: Duration = Duration::from_secs(3);
 const COUNTERS: usize = 6;

@@ -1,11 +1,11 @@
 //! Stops a handler at each of its lock points, and runs another command, a flush, a pause or a view change there.
 
-use super::Bugs;
-use super::host::{Handler, Hold};
-use super::script::{self, play_with};
-use super::world::World;
-use crate::time::Duration;
 use std::num::NonZeroUsize;
+use violet_base::time::Duration;
+use violet_sim::Bugs;
+use violet_sim::runs::script::{self, play_with};
+use violet_sim::world::World;
+use violet_sim::world::host::{Handler, Hold};
 
 /// The first wrong transcript of a script, for each `$POINT` until `held` reports nothing.
 fn first_fault(text: &str, bugs: Bugs) -> Option<String> {
@@ -330,7 +330,7 @@ impl Races {
     fn send(&mut self, command: &str) -> (usize, usize) {
         let (replicas, _) = self.world.hosts[0]
             .preference_list(&violet_client::wire::item::key_of(self.key().as_bytes()).unwrap());
-        let node = super::host::Host::at(&self.world.hosts, replicas[0]).unwrap();
+        let node = violet_sim::world::host::Host::at(&self.world.hosts, replicas[0]).unwrap();
         (node, self.world.send_memcached(node, command.replace("$K", &self.key()).as_bytes()))
     }
 

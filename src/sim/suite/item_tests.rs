@@ -1,12 +1,12 @@
 //! Items: counters and expiry under faults, and eviction.
 
-use super::Bugs;
-use super::profile::FaultProfile::{Calm, Churn, Clocks, Cold, Everything, Rough, Split};
-use super::report::story_of;
-use super::script::play;
 use super::strict_tests::{check_shows, options};
-use super::swarm::{self, Options};
-use crate::config::Consistency::{Available, Strict};
+use violet_base::config::Consistency::{Available, Strict};
+use violet_sim::Bugs;
+use violet_sim::faults::profile::FaultProfile::{Calm, Churn, Clocks, Cold, Everything, Rough, Split};
+use violet_sim::report::story_of;
+use violet_sim::runs::script::play;
+use violet_sim::runs::swarm::{self, Options};
 
 #[test]
 fn counters_and_expiry_hold_under_faults() {
@@ -19,7 +19,7 @@ fn counters_and_expiry_hold_under_faults() {
         (Churn, Strict, 0),
         (Split, Strict, 2),
     ] {
-        let size = Some(super::size::Size::exactly(4));
+        let size = Some(violet_sim::faults::size::Size::exactly(4));
         let options = Options { has_items: true, consistency, backups, size, ..options(1_000, profile) };
         let run = swarm::run(&options);
         assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));

@@ -15,25 +15,25 @@ mod streams;
 mod strict;
 mod strict_batches;
 
-use super::Bugs;
-use super::client::key_of;
-use super::host::Plan;
-use super::network::quiet;
-use super::world::World;
-use crate::config::Config;
-use crate::ids::{Form, OwnAddress, RequestKey, Version};
-use crate::log::Geometry;
-use crate::metrics::Metric;
-use crate::node::Node;
-use crate::outbox::{Datagram, Outbox};
-use crate::peer::{ClientAddress, Message, Write, WriteOutcome, peek};
-use crate::time::Duration;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use violet_base::config::Config;
+use violet_base::ids::{Form, OwnAddress, RequestKey, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::{ClientAddress, Message, Write, WriteOutcome, peek};
+use violet_base::time::Duration;
 use violet_client::wire::item::{Command, Verb};
 use violet_client::wire::session::SessionId;
 use violet_client::wire::{self, batch::Batch};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
+use violet_core::node::Node;
+use violet_core::outbox::{Datagram, Outbox};
+use violet_sim::Bugs;
+use violet_sim::world::World;
+use violet_sim::world::client::key_of;
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::quiet;
+use violet_store::log::Geometry;
 
 pub(super) const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7_000);
 const VALUE: Value<'static> = Value { bytes: b"v", version: 0 };
@@ -292,9 +292,9 @@ fn the_coordinator_keeps_the_hints_after_32_recipients() {
     let copies = others.iter().filter(|other| cluster.0.hosts[**other].record(&key_of("k")).is_some());
     assert_eq!(copies.count(), 32);
     assert!(
-        direct
-            .iter()
-            .all(|(replica, _)| cluster.0.hosts[node].hints_for(crate::ids::MemberId::of(*replica)) == 1)
+        direct.iter().all(|(replica, _)| cluster.0.hosts[node]
+            .hints_for(violet_base::ids::MemberId::of(*replica))
+            == 1)
     );
 }
 

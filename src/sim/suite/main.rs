@@ -36,15 +36,6 @@ mod sweep_tests;
 mod tests;
 mod wide_area_tests;
 
-use violet_base::{config, ids, metrics, peer, time};
-use violet_core::{memcached, node, outbox, replica, requests};
-use violet_sim::checks::{convergence, history, oracle, prune_audit};
-use violet_sim::faults::{features, profile, release, size};
-use violet_sim::runs::{generator, many, script, swarm, sweep};
-use violet_sim::world::{self, client, host, network};
-use violet_sim::{Bugs, command, disk, report};
-use violet_store::{log, storage};
-
 /// The node's allocator, which is also faster for the simulator.
 #[global_allocator]
 static ALLOCATOR: violet_base::allocator::Allocator = violet_base::allocator::Allocator;

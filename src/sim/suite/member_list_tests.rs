@@ -1,11 +1,11 @@
 //! How long a node waits for its members after a pause. The `former_*.txt` scenarios cover restarts.
 
-use super::Bugs;
-use super::host::Plan;
-use super::world::World;
-use crate::config::Config;
-use crate::time::Duration;
+use violet_base::config::Config;
+use violet_base::time::Duration;
 use violet_link::Settings;
+use violet_sim::Bugs;
+use violet_sim::world::World;
+use violet_sim::world::host::Plan;
 
 #[test]
 fn a_pause_does_not_extend_the_suspicion_timeout() {

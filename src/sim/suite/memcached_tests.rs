@@ -6,17 +6,17 @@ mod leases;
 mod statistics;
 mod wide_area;
 
-use crate::Bugs;
-use crate::config::{Config, RecordFormat};
-use crate::host::Plan;
-use crate::log::Geometry;
-use crate::memcached::{BufferAllowance, Buffers, Connection, Context, Options};
-use crate::metrics::Metric;
-use crate::network::quiet;
-use crate::outbox::Outbox;
-use crate::time::{Duration, Instant};
-use crate::world::World;
+use violet_base::config::{Config, RecordFormat};
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_core::memcached::{BufferAllowance, Buffers, Connection, Context, Options};
+use violet_core::outbox::Outbox;
 use violet_link::Settings;
+use violet_sim::Bugs;
+use violet_sim::world::World;
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::quiet;
+use violet_store::log::Geometry;
 
 const STRICT: &str = "consistency=strict data=yes";
 const BACKUPS: &str = "backups=2 replicas=1 data=yes";

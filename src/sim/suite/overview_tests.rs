@@ -1,8 +1,9 @@
 //! What `top` and the status page show if they are opened after a member has died.
 
-use super::{Bugs, script};
-use crate::time::Duration;
+use violet_base::time::Duration;
 use violet_client::overview::{Answer, Cluster, Listed, Sheet};
+use violet_sim::Bugs;
+use violet_sim::runs::script;
 
 fn overview_after(script: &str) -> Cluster {
     let played = script::run(script, Bugs::default(), false).expect("a valid script");

@@ -1,8 +1,8 @@
 //! Pruning drops only what was deleted: with receipts, and beside a release that keeps none.
 
-use super::Bugs;
-use super::script::play_with;
 use super::tests::check_reads_as_written;
+use violet_sim::Bugs;
+use violet_sim::runs::script::play_with;
 
 /// Retained tombstones would make up for most faults of receipts.
 fn without_retention() -> Bugs {

@@ -1,21 +1,21 @@
 //! Cut links: relays hide them, nothing else confirms one, and nothing is worse than without relays.
 
-use super::Bugs;
-use super::features::Draw;
 use super::limit_tests::{CLIENT, Cluster, put, status};
-use super::metrics::{Metric, Metrics};
-use super::outbox::Outbox;
-use super::peer::{JOINED_BYTES_MAX, Message, peek};
-use super::profile::FaultProfile::Cuts;
-use super::report::story_of;
-use super::script::play;
-use super::size::Size;
 use super::strict_tests::options;
-use super::swarm::{self, Options};
-use super::sweep::{CUT_IS_HIDDEN, Case, Sweep};
-use crate::config::Consistency::{Available, Strict};
-use crate::time::Duration;
+use violet_base::config::Consistency::{Available, Strict};
+use violet_base::metrics::{Metric, Metrics};
+use violet_base::peer::{JOINED_BYTES_MAX, Message, peek};
+use violet_base::time::Duration;
 use violet_client::Status;
+use violet_core::outbox::Outbox;
+use violet_sim::Bugs;
+use violet_sim::faults::features::Draw;
+use violet_sim::faults::profile::FaultProfile::Cuts;
+use violet_sim::faults::size::Size;
+use violet_sim::report::story_of;
+use violet_sim::runs::script::play;
+use violet_sim::runs::swarm::{self, Options};
+use violet_sim::runs::sweep::{CUT_IS_HIDDEN, Case, Sweep};
 
 fn cuts(seed: u64, nodes: usize) -> Options {
     Options {

@@ -1,7 +1,7 @@
 //! What merges, returning members and full nodes must keep and must not bring back.
 
-use super::Bugs;
-use super::script::{play, play_with};
+use violet_sim::Bugs;
+use violet_sim::runs::script::{play, play_with};
 
 /// A test that a scenario no longer plays as written with one injected bug.
 macro_rules! breaks {
@@ -88,8 +88,8 @@ fn a_full_node_keeps_the_tombstones_that_an_absent_member_lacks_unless_an_older_
 #[test]
 fn a_restarted_node_gives_its_writes_another_writer_and_later_times() {
     let text = "nodes 1 data=yes\nput before=v via n0\nrun 1s\ncrash n0\nclock n0 -10s\nstart n0\nrun 2s\nput after=v via n0";
-    let world = super::script::run(text, Bugs::default(), false).unwrap().world.unwrap();
-    let [before, after] =
-        ["before", "after"].map(|key| world.hosts[0].version_of(&super::client::key_of(key)).unwrap());
+    let world = violet_sim::runs::script::run(text, Bugs::default(), false).unwrap().world.unwrap();
+    let [before, after] = ["before", "after"]
+        .map(|key| world.hosts[0].version_of(&violet_sim::world::client::key_of(key)).unwrap());
     assert!(before.writer != after.writer && before.time < after.time, "{before:?} {after:?}");
 }

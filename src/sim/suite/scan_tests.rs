@@ -1,9 +1,9 @@
 //! Scans under random faults, and an injected bug that makes one miss names.
 
-use crate::Bugs;
-use crate::script::play;
 use crate::strict_tests::check_shows;
 use violet_link::Rng;
+use violet_sim::Bugs;
+use violet_sim::runs::script::play;
 
 const MISSING: &str = "NAMES ARE MISSING";
 

@@ -1,7 +1,7 @@
 //! Plays every transcript in `scenarios/`, and checks how scripts are parsed.
 
-use crate::script::play;
 use std::path::PathBuf;
+use violet_sim::runs::script::play;
 
 #[test]
 fn every_scenario_plays_as_written() {

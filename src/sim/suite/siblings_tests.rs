@@ -1,20 +1,20 @@
 //! Siblings from end to end: writers with contexts at different nodes, partitions, repair, wipe-outs.
 
-use super::Bugs;
-use super::client::{Client, ClientProfile};
-use super::host::Plan;
-use super::network::quiet;
-use super::world::World;
-use crate::config::Config;
-use crate::ids::{Form, RequestKey, Version};
-use crate::log::Geometry;
-use crate::peer::Write;
-use crate::storage::siblings::Siblings;
-use crate::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
+use violet_base::config::Config;
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_base::peer::Write;
+use violet_base::time::Duration;
 use violet_client::wire::{self, Context};
 use violet_client::{Format, Key, MessageId, Operation, Request, RetryPolicy, Status, Value};
 use violet_link::{Loss, Rng, Settings};
+use violet_sim::Bugs;
+use violet_sim::world::World;
+use violet_sim::world::client::{Client, ClientProfile};
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::quiet;
+use violet_store::log::Geometry;
+use violet_store::storage::siblings::Siblings;
 
 const PORT: u16 = 7_000;
 const BLIND: &[u8] = b"";
@@ -294,7 +294,7 @@ fn sets_of_one_version_are_made_equal() {
     let version = Version { time: cluster.world.now.as_nanos(), writer: 9 };
     for (node, text) in [b"x", b"y", b"z"].into_iter().enumerate() {
         let of_writer = |writer: u64, bytes| {
-            let context = crate::storage::siblings::CausalContext::default();
+            let context = violet_store::storage::siblings::CausalContext::default();
             let updated = Siblings::default().update(&context, value(bytes), writer, version.time);
             updated.expect("nothing is impossible in no context").siblings
         };

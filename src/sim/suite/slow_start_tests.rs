@@ -1,11 +1,11 @@
 //! When a node's statistics advise against TCP slow start after idle.
 
-use super::Bugs;
-use super::host::Plan;
-use super::world::World;
-use crate::config::Config;
-use crate::time::Duration;
+use violet_base::config::Config;
+use violet_base::time::Duration;
 use violet_link::Settings;
+use violet_sim::Bugs;
+use violet_sim::world::World;
+use violet_sim::world::host::Plan;
 
 #[test]
 fn slow_start_is_reported_only_while_it_is_on_and_a_member_is_distant() {

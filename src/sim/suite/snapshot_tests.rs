@@ -2,21 +2,21 @@
 //!
 //! A snapshot must hold, for each key, the last write acknowledged before it began or one that began before the last pin.
 
-use super::Bugs;
-use super::client::{Client, ClientProfile, key_of};
-use super::history::{Action, Seen};
-use super::host::Plan;
-use super::network::quiet;
-use super::world::World;
-use crate::config::Config;
-use crate::log::{Geometry, PIN_IDLE_MAX, PINS_MAX};
-use crate::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use violet_base::config::Config;
+use violet_base::time::Duration;
 use violet_client::members::snapshot::{self, ACCEPTED, Error, PinStatus, Refusal, Request, Snapshot, Step};
 use violet_client::{Format, Key, RetryPolicy};
 use violet_link::Rng;
+use violet_sim::Bugs;
+use violet_sim::checks::history::{Action, Seen};
+use violet_sim::world::World;
+use violet_sim::world::client::{Client, ClientProfile, key_of};
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::quiet;
+use violet_store::log::{Geometry, PIN_IDLE_MAX, PINS_MAX};
 
 /// A round of writes takes about a quarter of a test segment.
 const CLIENTS: usize = 16;

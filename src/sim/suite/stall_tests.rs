@@ -1,13 +1,13 @@
 //! Sick members: the cluster makes progress, and a stall that is ignored is detected.
 
-use super::Bugs;
-use super::features::Draw;
-use super::profile::FaultProfile::Sick;
-use super::report::story_of;
-use super::script::play_with;
 use super::strict_tests::{check_shows, options};
-use super::swarm::{self, Options};
-use crate::config::Consistency::{Available, Strict};
+use violet_base::config::Consistency::{Available, Strict};
+use violet_sim::Bugs;
+use violet_sim::faults::features::Draw;
+use violet_sim::faults::profile::FaultProfile::Sick;
+use violet_sim::report::story_of;
+use violet_sim::runs::script::play_with;
+use violet_sim::runs::swarm::{self, Options};
 
 #[test]
 fn every_mode_makes_progress_while_a_node_is_sick() {

@@ -1,13 +1,13 @@
 //! What nodes report about themselves and each other while members join, leave and crash.
 
-use crate::Bugs;
-use crate::config::Config;
-use crate::host::Plan;
-use crate::network::quiet;
-use crate::node::status::ReportedState;
-use crate::time::Duration;
-use crate::world::World;
+use violet_base::config::Config;
+use violet_base::time::Duration;
+use violet_core::node::status::ReportedState;
 use violet_link::Settings;
+use violet_sim::Bugs;
+use violet_sim::world::World;
+use violet_sim::world::host::Plan;
+use violet_sim::world::network::quiet;
 
 fn unready(world: &World, node: usize) -> Option<String> {
     world.hosts[node].process.as_ref().expect("it runs").node.status.unready()

@@ -1,14 +1,14 @@
 //! Strict mode: every fault profile is linearizable, and injected bugs are detected.
 
-use super::Bugs;
-use super::features::Draw;
-use super::profile::FaultProfile;
-use super::report::story_of;
-use super::script::play_with;
-use super::swarm::{self, Options};
-use crate::config::Consistency;
-use crate::log::Geometry;
-use crate::time::Duration;
+use violet_base::config::Consistency;
+use violet_base::time::Duration;
+use violet_sim::Bugs;
+use violet_sim::faults::features::Draw;
+use violet_sim::faults::profile::FaultProfile;
+use violet_sim::report::story_of;
+use violet_sim::runs::script::play_with;
+use violet_sim::runs::swarm::{self, Options};
+use violet_store::log::Geometry;
 
 pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
     let (profile, trouble) = (Some(profile), Duration::from_secs(6));

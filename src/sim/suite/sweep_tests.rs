@@ -1,7 +1,7 @@
 //! A sample of the fault sweep. `make sim-sweep` runs all of it.
 
-use super::Bugs;
-use super::sweep::{Case, NO_BYSTANDER, PARTIAL_LOSS, Sweep};
+use violet_sim::Bugs;
+use violet_sim::runs::sweep::{Case, NO_BYSTANDER, PARTIAL_LOSS, Sweep};
 
 fn check_sample(mode: &str) {
     let mut sweep = Sweep::new(1, Bugs::default());

@@ -1,18 +1,18 @@
 //! The swarm at every build: the same seed is the same run, some hundred seeds keep every claim, and
 //! every planted bug is found.
 
-use super::Bugs;
-use super::features::Draw;
-use super::many::run_many;
-use super::profile::FaultProfile;
-use super::report::{Summary, story_of};
-use super::script::{play, play_with};
-use super::size::Size;
-use super::swarm::{self, Options};
-use crate::config::Consistency;
-use crate::log::Geometry;
-use crate::time::Duration;
 use std::num::NonZeroUsize;
+use violet_base::config::Consistency;
+use violet_base::time::Duration;
+use violet_sim::Bugs;
+use violet_sim::faults::features::Draw;
+use violet_sim::faults::profile::FaultProfile;
+use violet_sim::faults::size::Size;
+use violet_sim::report::{Summary, story_of};
+use violet_sim::runs::many::run_many;
+use violet_sim::runs::script::{play, play_with};
+use violet_sim::runs::swarm::{self, Options};
+use violet_store::log::Geometry;
 
 pub(super) fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
     Options {

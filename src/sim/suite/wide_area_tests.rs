@@ -1,7 +1,7 @@
 //! The injected bugs of witnessed writes.
 
-use super::Bugs;
 use super::tests::check_changes;
+use violet_sim::Bugs;
 
 #[test]
 fn bugs_of_witnesses_change_their_scenarios() {

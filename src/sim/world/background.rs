@@ -6,8 +6,8 @@ use super::World;
 use super::events::Event;
 use crate::checks::floors::Flush;
 use crate::faults::fault_log::Window;
-use crate::time::{Duration, Instant};
 use crate::world::host::State;
+use violet_base::time::{Duration, Instant};
 
 /// Steady writes of new keys.
 #[derive(Clone, Copy, Debug)]

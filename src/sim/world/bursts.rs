@@ -1,7 +1,7 @@
 //! A network card that loses UDP GSO bursts. Simulated nodes otherwise send without GSO.
 
 use super::World;
-use crate::outbox::{Lane, Outbox, SEGMENT_BYTES_MAX, Send};
+use violet_core::outbox::{Lane, Outbox, SEGMENT_BYTES_MAX, Send};
 
 impl World {
     /// From now on, the running process of a node uses GSO, and its machine loses all bursts or none.

@@ -8,17 +8,16 @@
 pub(crate) mod batching;
 
 use crate::checks::history::{Action, History, OpId, Seen};
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use crate::world::host::Host;
 use batching::Batching;
 use std::collections::BTreeMap;
-use violet_client::wire::session::SessionId;
+use violet_base::time::{Duration, Instant};
 use violet_client::wire::{self, KEY_BYTES_MAX};
-use violet_client::{
-    Exchange, Format, Key, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value, Verdict,
-};
+use violet_client::{Exchange, Outcome, RetryPolicy, Step, Verdict};
 use violet_link::Rng;
+use violet_wire::session::SessionId;
+use violet_wire::{Format, Key, MessageId, Operation, Request, Status, Value};
 
 /// The port of a client's exchange; late retries leave from others.
 const PORT: u16 = 5000;

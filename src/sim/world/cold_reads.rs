@@ -2,9 +2,9 @@
 
 use super::World;
 use super::events::Event;
-use crate::outbox::ColdRead;
-use crate::time::{Duration, Instant};
 use crate::world::host::{Plane, State};
+use violet_base::time::{Duration, Instant};
+use violet_core::outbox::ColdRead;
 
 /// How often a read is offered to a paused process.
 const OFFER_EVERY: Duration = Duration::from_millis(5);

@@ -3,9 +3,9 @@
 //! The handler gets a thread for its stack and its thread-local state. Invariant: that thread runs only while the caller waits
 //! for it, and holds no lock while it is stopped. So a run stays deterministic.
 
-use crate::sync::set_lock_hook;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
+use violet_base::sync::set_lock_hook;
 
 /// A handler that has stopped. Dropping it runs the rest, and discards the result.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 //! each of them answers.
 
 use super::World;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// Processing this many bytes costs as much CPU time as one datagram.
 const BYTES_PER_DATAGRAM: u64 = 8 << 10;

@@ -4,16 +4,16 @@
 
 use super::BEGIN;
 use crate::checks::history::History;
-use crate::ids::{Form, MemberId};
-use crate::metrics::Metric;
-use crate::outbox::Lane;
-use crate::peer::fragments::{Reassembled, Reassembly};
-use crate::peer::message::batched::SlotEntry;
-use crate::peer::{GroupEntry, Message, PEER_MAGIC, is_encrypted, peek, peek_body};
-use crate::requests::strict::message::Body;
 use crate::world::host::{Host, Process};
 use std::borrow::Cow;
 use std::net::SocketAddr;
+use violet_base::ids::{Form, MemberId};
+use violet_base::metrics::Metric;
+use violet_base::peer::fragments::{Reassembled, Reassembly};
+use violet_base::peer::message::batched::SlotEntry;
+use violet_base::peer::{GroupEntry, Message, PEER_MAGIC, is_encrypted, peek, peek_body};
+use violet_core::outbox::Lane;
+use violet_core::requests::strict::message::Body;
 
 /// Records what a sealed outbox sends.
 pub(super) fn inspect(sender: &Process, hosts: &[Host], history: &mut History) {

@@ -6,16 +6,16 @@
 
 use super::World;
 use crate::checks::oracle::{Reply, Verb, Write};
-use crate::config::Durability;
-use crate::ids::{MemberId, Version};
-use crate::time::Duration;
 use crate::world::host::{Host, State};
 use std::collections::BTreeMap;
+use violet_base::config::Durability;
+use violet_base::ids::{MemberId, Version};
+use violet_base::time::Duration;
 use violet_client::members::dump_writer::item_of;
-use violet_client::members::import::{self, NodeStatus, Outcome};
-use violet_client::members::questions::{self, Copied, Request};
-use violet_client::wire::item;
-use violet_client::{Key, Value};
+use violet_wire::bulk::import::{self, NodeStatus, Outcome};
+use violet_wire::bulk::questions::{self, Copied, Request};
+use violet_wire::item;
+use violet_wire::{Key, Value};
 
 /// The client's backoff. It exceeds a tick, by which the time that a node reports can lag.
 const RETRY_EVERY: Duration = Duration::from_millis(100);

@@ -4,9 +4,9 @@ use super::background::Stream;
 use super::bulk::Ask;
 use super::cold_reads::Read;
 use super::snapshots::Taker;
-use crate::time::Instant;
 use crate::world::host::Plane;
 use std::net::SocketAddr;
+use violet_base::time::Instant;
 
 #[derive(Debug)]
 pub(super) enum Event {

@@ -4,8 +4,8 @@
 
 use super::World;
 use super::events::Event;
-use crate::time::Duration;
 use crate::world::host::{Hold, Plane, State};
+use violet_base::time::Duration;
 
 /// A thread whose hold has ended during a pause continues within this time after its process.
 const RESUME_WITHIN: Duration = Duration::from_millis(100);

@@ -27,19 +27,8 @@ pub use loading::REPLAY_STEP;
 pub use reads::ReadFaults;
 
 use crate::Bugs;
-use crate::config::{Config, Durability};
-use crate::control::{Control, Tick};
 use crate::disk::Disk;
 use crate::faults::release::Release;
-use crate::ids::{MemberId, OwnAddress, Version};
-use crate::limits::Limits;
-use crate::log::{Geometry, Slots};
-use crate::metrics::{Metric, Metrics};
-use crate::node::Node;
-use crate::outbox::{Bundling, Datagram, Outbox};
-use crate::peer::FrameVersions;
-use crate::peer::{GOSSIP_MAGIC, PEER_MAGIC};
-use crate::time::{Duration, Instant};
 use crate::world::network::Place;
 use crate::world::resources::Resources;
 use backups::BackupThreads;
@@ -49,8 +38,19 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use thread::{Queue, Queued, Thread};
-use violet_client::Key;
+use violet_base::config::{Config, Durability};
+use violet_base::ids::{MemberId, OwnAddress, Version};
+use violet_base::limits::Limits;
+use violet_base::metrics::{Metric, Metrics};
+use violet_base::peer::FrameVersions;
+use violet_base::peer::{GOSSIP_MAGIC, PEER_MAGIC};
+use violet_base::time::{Duration, Instant};
+use violet_core::control::{Control, Tick};
+use violet_core::node::Node;
+use violet_core::outbox::{Bundling, Datagram, Outbox};
 use violet_link::Rng;
+use violet_store::log::{Geometry, Slots};
+use violet_wire::Key;
 
 /// The content of any simulated `client-key-file`.
 pub const CLIENT_KEY: &[u8] = b"simulated client key";
@@ -444,9 +444,10 @@ impl Host {
     pub fn on_bulk(&mut self, now: Instant, ticket: u64, response: Option<&[u8]>) {
         let local = self.local(now);
         if let Some(process) = &mut self.process {
-            process
-                .outbox
-                .count_many(crate::metrics::Metric::BulkBytesIn, response.map_or(0, |it| it.len() as u64));
+            process.outbox.count_many(
+                violet_base::metrics::Metric::BulkBytesIn,
+                response.map_or(0, |it| it.len() as u64),
+            );
             process.control.on_bulk(local, &[(ticket, response)], &mut process.outbox);
         }
     }

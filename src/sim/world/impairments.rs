@@ -4,10 +4,10 @@
 
 use super::World;
 use crate::faults::fault_log::{Outage, OutageKind, Strain, Window};
-use crate::peer::{HANDOVERS_SINCE, RECORD_QUERIES_SINCE};
-use crate::time::{Duration, Instant};
 use crate::world::host::{DiskState, Host, Preemption, State};
 use crate::world::network::Place;
+use violet_base::peer::{HANDOVERS_SINCE, RECORD_QUERIES_SINCE};
+use violet_base::time::{Duration, Instant};
 
 /// A running controller takes a step within this time.
 const STEP_MAX: Duration = Duration::from_millis(200);

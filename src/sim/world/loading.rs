@@ -3,9 +3,9 @@
 use super::World;
 use super::datagrams::damaged;
 use super::events::Event;
-use crate::time::Duration;
 use crate::world::host::{Host, REPLAY_STEP};
 use crate::world::network::Place;
+use violet_base::time::Duration;
 
 impl World {
     /// Each later process of a machine takes this long to replay its log.

@@ -5,13 +5,13 @@
 use super::World;
 use super::datagrams::note_message;
 use super::events::Event;
-use crate::cluster::link::streamed_message;
 use crate::load::item_load::{ItemLoad, STEP_EVERY};
 use crate::load::verbs::{self, VerbLoad};
-use crate::memcached::{BufferAllowance, Connection, Context, Options};
-use crate::outbox::{Bundling, Destination, Send};
-use crate::time::{Duration, Instant};
 use crate::world::host::{Handler, Host, Plane, State};
+use violet_base::time::{Duration, Instant};
+use violet_core::cluster::link::streamed_message;
+use violet_core::memcached::{BufferAllowance, Connection, Context, Options};
+use violet_core::outbox::{Bundling, Destination, Send};
 
 /// How often a connection checks whether its paused node or held thread has resumed.
 const PAUSE_POLL: Duration = Duration::from_millis(10);

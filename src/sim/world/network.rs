@@ -3,11 +3,11 @@
 //! [`violet_link`] decides what becomes of a datagram, as it does for the emulator and the proxy. Here it is only told
 //! which ends are meant. Only datagrams between nodes are damaged: the raw format of clients has no checksum.
 
-use crate::time::Instant;
 use crate::world::BEGIN;
 use crate::world::policer::Policer;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use violet_base::time::Instant;
 use violet_link::presets::Preset;
 use violet_link::{Counts, Endpoint, EndpointSet, Settings};
 
@@ -214,7 +214,7 @@ impl Network {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::Duration;
+    use violet_base::time::Duration;
 
     const A: Place = Place::Node(0);
     const B: Place = Place::Node(1);

@@ -4,11 +4,11 @@
 
 use super::World;
 use crate::faults::fault_log::{Partition, Window};
-use crate::node::Node;
-use crate::time::{Duration, Instant};
 use crate::world::host::{Host, State};
 use crate::world::network::Place;
 use std::collections::BTreeSet;
+use violet_base::time::{Duration, Instant};
+use violet_core::node::Node;
 
 /// The resolution of the recorded stages.
 const POLL_EVERY: Duration = Duration::from_millis(50);

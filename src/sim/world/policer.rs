@@ -1,6 +1,6 @@
 //! A token bucket on a node's uplink, which drops the datagrams above its rate. TCP bypasses it.
 
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The burst that it allows, in transmission time.
 const BURST: Duration = Duration::from_millis(250);

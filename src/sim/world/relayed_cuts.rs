@@ -4,9 +4,9 @@
 
 use super::World;
 use crate::faults::fault_log::{OutageKind, Window};
-use crate::peer::RELAYS_SINCE;
-use crate::time::{Duration, Instant};
 use crate::world::host::DiskState;
+use violet_base::peer::RELAYS_SINCE;
+use violet_base::time::{Duration, Instant};
 
 /// The guarantee holds from this long after the last change of the links, the members or their state.
 pub const RELAYED_WITHIN: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! The CPU, disk and link of a machine as FIFO queues with a cost per byte. They cost nothing unless a script sets rates,
 //! which it does to predict the time of a recovery.
 
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The nanoseconds that one byte takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

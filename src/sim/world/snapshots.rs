@@ -9,16 +9,16 @@ use crate::checks::checker::{self, Violation};
 use crate::checks::convergence;
 use crate::checks::history::{Action, Op, OpId, Seen};
 use crate::faults::fault_log::Partition;
-use crate::ids::Version;
-use crate::time::{Duration, Instant};
 use crate::world::host::Host;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use violet_client::Key;
-use violet_client::members::item::Item;
-use violet_client::members::snapshot::{Error, Refusal, Snapshot, Step};
+use violet_base::ids::Version;
+use violet_base::time::{Duration, Instant};
 use violet_link::Rng;
+use violet_wire::Key;
+use violet_wire::bulk::item::Item;
+use violet_wire::bulk::snapshot::{Error, Refusal, Snapshot, Step};
 
 /// The longest time between two snapshots, and between pinning and copying.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -5,13 +5,13 @@
 use super::bulk::{BULK_RESEND, bulk_time};
 use super::tcp::{Direction, Transmission};
 use super::{Event, World};
-use crate::cluster::link::{StreamEvent, StreamStep};
-use crate::ids::MemberId;
 use crate::report::trace;
-use crate::time::Duration;
 use crate::world::host::{Host, Plane, State};
 use crate::world::network::Place;
 use std::collections::{BTreeMap, VecDeque};
+use violet_base::ids::MemberId;
+use violet_base::time::Duration;
+use violet_core::cluster::link::{StreamEvent, StreamStep};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A node, and the member that it streams to.

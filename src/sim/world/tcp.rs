@@ -4,9 +4,9 @@
 //! other connections. Everything else waits at the sender, in order.
 
 use super::{Event, World};
-use crate::time::{Duration, Instant};
 use crate::world::network::Place;
 use std::collections::{BTreeMap, VecDeque};
+use violet_base::time::{Duration, Instant};
 
 /// What a connection puts in the queue of its link at once.
 const BURST_BYTES: usize = 16 << 10;

@@ -6,10 +6,10 @@
 //! before.
 
 use crate::checks::checker::Violation;
-use crate::config::GossipPreset;
 use crate::faults::Tally;
-use crate::time::Duration;
 use crate::world::World;
+use violet_base::config::GossipPreset;
+use violet_base::time::Duration;
 use violet_link::{Control, Jitter, Scenario};
 
 /// The number of nodes that get a client beside them, unless the file places the clients.

@@ -4,7 +4,7 @@
 //! Invariant: no member gets more bytes than it has free. What fits nowhere stays unassigned.
 
 use super::{Id, Size};
-use crate::sorted::{CompactSort, VecMap};
+use violet_base::sorted::{CompactSort, VecMap};
 
 /// A partition goes to its target in the gossip layout while that member's load stays within this multiple of an even
 /// share. A partition that is recovered elsewhere must move a second time.

@@ -7,8 +7,8 @@ use super::SegmentNumber;
 use super::replicator::Replicator;
 use super::space::{Contents, Quota};
 use crate::log::{EPOCHS_MAX, Log};
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
+use violet_base::time::{Duration, Instant};
 
 /// Routine cleaning starts when the log exceeds both this multiple of the live data and [`SEGMENTS_MIN`] segments.
 const LOG_SHARE: u64 = 2;

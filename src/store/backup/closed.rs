@@ -7,9 +7,9 @@ use super::message::{Ack, Append, COPIES_PER_PAGE};
 use super::scatter::Candidate;
 use super::stream::{Stream, Transport};
 use super::{Backup, Id, LogId, Name, SegmentNumber};
-use crate::sorted::{VecMap, VecSet};
-use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::time::{Duration, Instant};
 
 /// A copy that is not fsynced after this long no longer counts.
 const FSYNC_WITHIN: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::{fmt, io};
 
-/// The number of a [`MemberId`](crate::ids::MemberId).
+/// The number of a [`MemberId`](violet_base::ids::MemberId).
 pub type Id = u64;
 /// Numbers the segments of a log from 1. A number is never used twice, so it is also the epoch of the head.
 pub type SegmentNumber = u32;

@@ -12,8 +12,8 @@
 
 use super::message::{Condition, CopyInfo};
 use super::{Id, SegmentNumber};
-use crate::sorted::CompactSort;
 use std::collections::BTreeMap;
+use violet_base::sorted::CompactSort;
 
 /// What keeps a log from being proven complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

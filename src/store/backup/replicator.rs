@@ -16,11 +16,11 @@ use super::scatter::{Candidate, Scatter};
 use super::segment::{CHUNK_BYTES_MAX, Digest, Header, Kind};
 use super::stream::{Entries, Stream, Transport};
 use super::{Id, LogId, Name, SegmentNumber, Size};
-use crate::inject::Bugs;
 use crate::log::Log;
-use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use std::collections::VecDeque;
+use violet_base::inject::Bugs;
+use violet_base::time::{Duration, Instant};
 
 /// The settings of a log.
 #[derive(Clone, Copy, Debug)]

@@ -5,8 +5,8 @@
 
 use super::space::BackupSpace;
 use super::{Backup, Id};
-use crate::sorted::VecMap;
-use crate::time::{Duration, Instant};
+use violet_base::sorted::VecMap;
+use violet_base::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The number of random members that are compared for each copy.

@@ -160,7 +160,7 @@ mod tests {
     fn the_most_partition_sizes_fit_a_frame() {
         let size = Size { bytes: u32::MAX.into(), records: 1 << 27 };
         let header = Header { sizes: vec![(u16::MAX, size); SIZES_MAX], ..sample().0 };
-        assert!(header.encode().len() + 1_000 < violet_client::wire::DATAGRAM_BYTES_MAX);
+        assert!(header.encode().len() + 1_000 < violet_wire::DATAGRAM_BYTES_MAX);
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //!
 //! Invariant: a log stays near half of its quota at most, because a recovery writes it again before it is deleted.
 
-use crate::sorted::CompactSort;
 use serde::{Deserialize, Serialize};
+use violet_base::sorted::CompactSort;
 
 /// A backup with less space gets no new head: a header and the largest chunk must fit.
 const HEAD_BYTES_MIN: u64 = 128 << 10;

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::backup::LogId;
     use crate::backup::segment::chunk_head;
-    use crate::ids::RequestKey;
+    use violet_base::ids::RequestKey;
 
     const NAME: Name = Name { log: LogId { master: 1, since: 2 }, segment: 3 };
 

@@ -24,11 +24,11 @@ pub use scrub::Piece;
 use super::message::{Ack, Append, COPIES_PER_PAGE, Condition, CopyInfo, Inventory, Response};
 use super::segment::{CHUNK_BYTES_MAX, CHUNK_HEAD_BYTES, Header, Kind, chunk_head, chunks};
 use super::{Backup, LogId, Name, SegmentNumber};
-use crate::inject::Bugs;
-use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use violet_base::inject::Bugs;
+use violet_base::time::{Duration, Instant};
 
 /// The disk thread is woken for this many bytes of one copy; less waits for its next round.
 const WRITE_BYTES: usize = 192 << 10;

@@ -6,9 +6,9 @@
 use super::message::{Ack, Append};
 use super::segment::{CHUNK_BYTES_MAX, CHUNK_HEAD_BYTES, Kind, chunk_head};
 use super::{Backup, Id, Name};
-use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use std::collections::VecDeque;
+use violet_base::time::{Duration, Instant};
 
 /// The minimum, maximum and initial congestion window: the unacknowledged bytes per backup.
 const WINDOW_BYTES_MIN: u32 = CHUNK_BYTES_MAX as u32;

@@ -8,8 +8,8 @@
 //! even if their work is urgent.
 
 use super::{Log, Pressure};
-use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::time::{Duration, Instant};
 
 /// A stretch, and the backlog below which background writers are always admitted, as a fraction (1/n) of the buffer.
 const STRETCHES: usize = 8;

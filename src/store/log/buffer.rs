@@ -9,10 +9,10 @@
 use super::format::BATCH_HEAD_BYTES;
 use super::reservation::{Reservation, Reserved};
 use super::{Entry, Geometry};
-use crate::sync::{Mutex, MutexGuard};
 use crossbeam_utils::CachePadded;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_base::sync::{Mutex, MutexGuard};
 
 /// The room that a recycled buffer has beyond a full batch, for the entry that ends it.
 const LAST_ENTRY_BYTES: usize = 64 << 10;

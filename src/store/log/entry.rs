@@ -9,9 +9,9 @@
 //! An entry other than an item must stay below 512 KiB. That is not enforced; the cluster state does so by limiting its
 //! list of absent members.
 
-use crate::ids::{Form, RequestKey, Version};
-use violet_client::members::item::Item;
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_wire::bulk::item::Item;
+use violet_wire::{Key, Value};
 
 /// Entries begin at multiples of this.
 const UNIT_BYTES: usize = 8;
@@ -88,7 +88,7 @@ pub enum Entry<'a> {
     Cluster {
         /// The cluster's ID.
         name: u64,
-        /// This node's [`crate::ids::MemberId`].
+        /// This node's [`violet_base::ids::MemberId`].
         me: u64,
         /// How many of `lists` belong to layouts that were being replaced.
         replaced: u8,

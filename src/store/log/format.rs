@@ -80,7 +80,7 @@ pub struct Head {
     pub log: u64,
     /// The segment's number.
     pub segment: u64,
-    /// The [`crate::ids::Generation`] of the process that wrote the header.
+    /// The [`violet_base::ids::Generation`] of the process that wrote the header.
     pub generation: u64,
 }
 

@@ -7,12 +7,12 @@ use super::format::{BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, pages_of};
 use super::integrity::{Gaps, Integrity};
 use super::window::{Apply, InOrder, Replay, ReplayProgress, SegmentBytes};
 use super::{EPOCHS_MAX, Entry, Geometry, Log, Unreadable};
-use crate::ids::Generation;
-use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use violet_base::ids::Generation;
+use violet_base::time::Instant;
 
 /// The files of a log, for reading.
 pub trait Slots {

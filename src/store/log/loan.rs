@@ -7,9 +7,9 @@
 //! so a recall alone never makes a replica skip a write.
 
 use super::Log;
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::time::{Duration, Instant};
 
 /// The largest loan. It adds to what a crash can lose, and to what a shutdown must write.
 const LOAN_BYTES_MAX: usize = 64 << 20;

@@ -8,7 +8,7 @@ use super::{Entry, Geometry, Location};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
-use violet_client::members::snapshot::{Change, Locator, Newest};
+use violet_wire::bulk::snapshot::{Change, Locator, Newest};
 
 /// A locator is the number of a batch's first page in the log, then this many bits for the entry's offset in the batch.
 /// That admits batches of 1 MiB and a log that has written 64 PiB.

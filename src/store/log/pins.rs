@@ -4,11 +4,11 @@
 //! [`PIN_IDLE_MAX`], or when the disk is full and the writer needs its slots.
 
 use super::{Log, PinnedLog};
-use crate::sorted::VecMap;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
-use violet_client::members::snapshot::Refusal;
+use violet_base::sorted::VecMap;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_wire::bulk::snapshot::Refusal;
 
 /// The most pins at a time. Each can withhold as many slots as the log had when it was granted.
 pub const PINS_MAX: usize = 4;

@@ -9,10 +9,10 @@
 use super::format::{BatchHead, Head, PAGE_BYTES, Page, RECREATED_MAGIC, pages_of};
 use super::load::Catalogue;
 use super::{Damage, Entry, Geometry, Integrity, Slots, is_damage};
-use crate::sorted::CompactSort;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
+use violet_base::sorted::CompactSort;
 
 /// The most files or segments that may be missing. Each needs a new slot, so a stray file must not stand for millions.
 pub const MISSING_MAX: u32 = 256;

@@ -4,8 +4,8 @@
 
 use super::format::{BatchHead, Head, PAGE_BYTES, Page};
 use super::{Geometry, Log, ReadSlot, is_damage};
-use crate::time::Duration;
 use std::io;
+use violet_base::time::Duration;
 
 /// The pause between two passes, which keeps a short log from being read all the time.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@
 
 use super::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use violet_client::Key;
+use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The size of the offset table. With 256 writes pending, collisions make 1.6% of the reads of other keys wait too.

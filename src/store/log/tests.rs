@@ -4,13 +4,13 @@
 mod damage;
 
 use super::*;
-use crate::ids::{Form, RequestKey, Version};
-use crate::inject::Bugs;
 use crate::simulated::disk::Disk;
-use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_base::inject::Bugs;
+use violet_base::time::{Duration, Instant};
 use violet_link::Rng;
+use violet_wire::{Key, Value};
 
 const GEOMETRY: Geometry = Geometry::SMALL;
 const SEGMENT_BYTES: usize = GEOMETRY.segment_bytes();

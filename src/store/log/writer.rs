@@ -16,12 +16,12 @@ mod retry;
 use super::format::{BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Place, pages_of};
 use super::load::{Epoch, Loaded};
 use super::{Batch, EPOCHS_MAX, Geometry, Integrity, Log, Pressure, Space};
-use crate::ids::Generation;
-use crate::inject::Bugs;
-use crate::sorted::CompactSort;
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::ids::Generation;
+use violet_base::inject::Bugs;
+use violet_base::sorted::CompactSort;
+use violet_base::time::{Duration, Instant};
 
 /// Compaction is due when the log exceeds this multiple of the live data.
 const LOG_SHARE: usize = 2;

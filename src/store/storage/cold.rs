@@ -4,12 +4,12 @@
 //! well as a slot that was reused during the read.
 
 use crate::log::{Entry, Location, ReadSlot};
-use violet_client::Key;
+use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The fingerprint bits that hold the value's length: enough for the largest item, leaving 43 bits for the hash.
 const LENGTH_BITS: u32 = 21;
-const _: () = assert!(violet_client::members::item::BYTES_MAX < 1 << LENGTH_BITS);
+const _: () = assert!(violet_wire::bulk::item::BYTES_MAX < 1 << LENGTH_BITS);
 
 /// A value's location in the log, and a fingerprint that verifies the bytes read from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

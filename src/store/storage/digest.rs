@@ -16,7 +16,7 @@
 //! to do about it.
 
 use super::Meta;
-use violet_client::Key;
+use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of hash buckets (leaves) per partition, which are compared separately. A set of leaves fits a `u32`.
@@ -155,8 +155,8 @@ fn hash_record(key_hash: u64, meta: Meta) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Version;
     use proptest::prelude::*;
+    use violet_base::ids::Version;
 
     fn key(number: u32) -> Key {
         Key::parse(&number.to_le_bytes()).expect("four bytes are a key")
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn sets_of_one_version_differ_by_what_they_hold() {
-        use crate::ids::Form;
+        use violet_base::ids::Form;
         let of_contents = |contents| {
             let mut digest = Digest::default();
             digest.add(

@@ -32,12 +32,9 @@ use super::{
     Change, ColdValue, Cursor, Engine, Expired, Logged, Meta, PageId, PartitionSize, Precondition, Record,
     Scan, Tombstone, Usage, Visitor, Written,
 };
-use crate::ids::{RequestKey, Version};
 use crate::log::{Log, SegmentBytes};
-use crate::sorted::CompactSort;
 use crate::storage::Intent;
 use crate::storage::retained::{Marker, RetainedTombstones};
-use crate::sync::{Mutex, MutexGuard};
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
 use pool::{Limit, Pool};
@@ -45,7 +42,10 @@ use shard::Shard;
 use std::hash::{BuildHasher, Hasher};
 use std::ops::Range;
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::ids::{RequestKey, Version};
+use violet_base::sorted::CompactSort;
+use violet_base::sync::{Mutex, MutexGuard};
+use violet_wire::Key;
 
 /// Enough that a worker rarely finds a shard locked.
 const SHARDS_PER_WORKER: usize = 4;

@@ -11,12 +11,12 @@
 //! write. A missing entry can let a deleted key return, but loses no data.
 
 use super::running_checksum::Checkpoint;
-use crate::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use violet_base::peer::PartitionSet;
+use violet_base::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The table has one entry, of about 55 bytes, per this many bytes of the node's capacity.

@@ -39,11 +39,11 @@
 mod encoding;
 
 use super::Record;
-use crate::ids::Form;
-use crate::ids::Version;
-use crate::sorted::{CompactSort, VecMap, VecSet};
-use violet_client::wire::siblings::{CONTEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
-use violet_client::wire::{self, Context, VALUE_BYTES_MAX, Value};
+use violet_base::ids::Form;
+use violet_base::ids::Version;
+use violet_base::sorted::{CompactSort, VecMap, VecSet};
+use violet_wire::siblings::{CONTEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
+use violet_wire::{self as wire, Context, VALUE_BYTES_MAX, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The most writers in a set's version vector, and therefore in a context.

@@ -1,7 +1,7 @@
 //! The kinds of tombstone. An expiry is part of the version, so it survives the log, transfers and older releases. The other
 //! distinctions exist only in memory, and a copied or replayed delete starts as [`Tombstone::Delete`].
 
-use crate::ids::Version;
+use violet_base::ids::Version;
 
 /// These bits are set in the writer of an expiry tombstone. Other writers are random, so one process in 2^32 has them too.
 const EXPIRY_MARK: u64 = u32::MAX as u64;

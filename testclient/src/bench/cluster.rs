@@ -25,8 +25,8 @@ use super::load::{self, FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, WARM_UP};
 use super::sample;
 use super::subjects::{self, NODES, PORTS, REPLICAS, Running};
 use crate::bench::noise::{Noise, quietest};
-use crate::machine::Ticks;
-use crate::report::{Preamble, Progress};
+use violet_measure::machine::Ticks;
+use violet_measure::report::{Preamble, Progress};
 
 /// The default number of rounds and length of a sample, without and with `--quick`.
 const ROUNDS: u32 = 9;

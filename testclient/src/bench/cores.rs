@@ -27,9 +27,9 @@ use violet_results::table::Table;
 
 use crate::bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, WARM_UP, workload};
 use crate::bench::sample;
-use crate::interrupt::Stop;
-use crate::report::{Preamble, Progress};
 use crate::servers::own::{Home, OwnCluster};
+use violet_measure::interrupt::Stop;
+use violet_measure::report::{Preamble, Progress};
 
 /// The client counts that are measured.
 const CLIENTS: [usize; 4] = [1, 8, 64, 512];

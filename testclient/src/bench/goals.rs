@@ -28,8 +28,8 @@ use violet_measure::bench::{BenchArguments, Machine, Peer};
 use self::outcome::Verdict;
 use self::report::Record;
 use self::runner::Runner;
-use crate::machine::Ticks;
-use crate::report::Preamble;
+use violet_measure::machine::Ticks;
+use violet_measure::report::Preamble;
 
 /// Runs the selected rows. Returns `false` if one failed; a missed or undecided goal is not a failure.
 ///

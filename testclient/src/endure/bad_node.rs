@@ -23,9 +23,9 @@ use violet_client::Status;
 
 use super::network;
 use super::trial::Trial;
-use crate::machine::HalfStopped;
 use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::traffic::{Kind, Share, Split};
+use violet_measure::machine::HalfStopped;
 use violet_results::table::Table;
 use violet_results::words::milliseconds;
 

@@ -20,7 +20,7 @@ use super::kept::give_directories;
 use super::trial::{Tolerance, Trial};
 use crate::session::cluster::{Finding, StageResult, fail};
 use crate::session::judge::OperationKind;
-use crate::values::Random;
+use violet_measure::values::Random;
 
 /// Fast enough for a scrub to cover these small logs within a round.
 const SCRUB: &str = "scrub-mib-per-s=128";

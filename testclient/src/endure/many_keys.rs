@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use self::cost::{Cost, GROWTH_MAX};
 use super::trial::Trial;
 use crate::session::cluster::{Finding, StageResult};
-use crate::workload::dataset::Dataset;
+use violet_measure::workload::dataset::Dataset;
 
 /// The scenario's name.
 pub const NAME: &str = "many-keys";
@@ -94,7 +94,7 @@ fn check_size(keys: u64, nodes: usize, replicas: usize) -> Result<(), String> {
     if keys < SCALE || nodes < 2 || replicas < 2 {
         return Err(format!("needs at least {SCALE} keys, 2 nodes and 2 replicas"));
     }
-    let available = crate::machine::available_mib().ok_or("needs /proc to measure the nodes")?;
+    let available = violet_measure::machine::available_mib().ok_or("needs /proc to measure the nodes")?;
     let needed = data_mib(keys) * nodes.min(replicas.saturating_add(1)) as f64;
     if available < needed {
         return Err(format!(

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use super::held_back::build;
-use crate::values::Random;
+use violet_measure::values::Random;
 
 const SOURCE: &str = include_str!("power_loss.c");
 const PAGE_BYTES: usize = 4_096;

@@ -201,9 +201,9 @@ fn report_stores(trial: &mut Trial, when: &str, nodes: &[usize]) {
 mod tests {
     use super::*;
     use crate::session::judge::{Fault, KeySet, Observations};
-    use crate::values::{Random, Sizes};
     use violet_client::{Format, MessageId, Response, Status};
     use violet_measure::load::End;
+    use violet_measure::values::{Random, Sizes};
 
     #[test]
     fn lost_is_what_was_there_and_had_no_other_holder() {

@@ -14,7 +14,6 @@ use violet_client::{Format, Status};
 
 use super::EndureArguments;
 use super::network::Network;
-use crate::report::Progress;
 use crate::servers::health::{Account, HealthPoller, Holders};
 use crate::servers::nodes::Nodes;
 use crate::session::cluster::{Finding, StageResult};
@@ -22,10 +21,11 @@ use crate::session::judge::sweep::{self, Swept, Task};
 use crate::session::judge::traffic::{Kind, Traffic};
 use crate::session::judge::writes::{self, Via};
 use crate::session::judge::{Judge, KeySet, OperationKind};
-use crate::tally::{Tally, TallyRecord};
-use crate::values::{Random, Sizes};
 use violet_measure::load::Plan;
 use violet_measure::load::course_policy;
+use violet_measure::report::Progress;
+use violet_measure::tally::{Tally, TallyRecord};
+use violet_measure::values::{Random, Sizes};
 
 /// The time after a fault within which every node must return correct values.
 pub const CONVERGED_MAX: Duration = Duration::from_secs(60);

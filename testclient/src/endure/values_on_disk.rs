@@ -23,7 +23,7 @@ use crate::servers::scratch::directory_bytes;
 use crate::session::cluster::{Finding, StageResult, fail};
 use crate::session::judge::OperationKind;
 use crate::session::judge::traffic::{Kind, Traffic};
-use crate::values::Sizes;
+use violet_measure::values::Sizes;
 
 /// The node settings of this scenario.
 pub const SETTINGS: &[&str] = &["values=disk", "memory-mib=40", "disk-mib=320"];

@@ -12,8 +12,8 @@ use violet_measure::bench;
 
 use super::groups;
 use super::stacks::Stacks;
-use crate::machine;
-use crate::tally::Tally;
+use violet_measure::machine;
+use violet_measure::tally::Tally;
 
 /// The metadata file in a profile's folder.
 pub const META_FILE: &str = "meta.json";

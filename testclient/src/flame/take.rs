@@ -21,11 +21,11 @@ use super::record::{
 use super::sampler::{self, Recording, Sampler, Symbols, Target};
 use super::stacks::Stacks;
 use super::{index, input, picture, throughput, warnings};
-use crate::batch;
-use crate::interrupt::Stop;
 #[cfg(target_os = "linux")]
 use crate::servers::client_loads::{CLIENTS, ClientLoad, Interface};
 use crate::servers::own::{Home, OwnCluster};
+use violet_measure::batch;
+use violet_measure::interrupt::Stop;
 use violet_measure::load::steady::Steady;
 use violet_measure::load::{Ask, Call, IdKind, Signals};
 use violet_measure::values::Random;

@@ -12,8 +12,8 @@ use violet_measure::names::{KEY_BYTES_MAX, KeyNames, Mark};
 use violet_measure::values::Sizes;
 
 use super::episodes::{Throughput, VALUE_BYTES};
-use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
+use violet_measure::interrupt::Stop;
 
 /// Both sides get the same requests.
 const SEED: u64 = 1;

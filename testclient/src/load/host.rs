@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use crate::machine::{self, Ticks, read};
+use violet_measure::machine::{self, Ticks, read};
 use violet_results::result::Machine;
 
 /// This machine, before a run.

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use anyhow::Result;
 use violet_client::{Client, Format, Key};
 
-use crate::names::{KEY_BYTES_MAX, KeyNames, Mark};
+use violet_measure::names::{KEY_BYTES_MAX, KeyNames, Mark};
 
 /// The number of canary keys that are written.
 const MARKS: u64 = 16;

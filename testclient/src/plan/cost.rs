@@ -13,7 +13,7 @@ use violet_cli_support::process;
 use violet_client::blocking::Polled;
 use violet_client::{Client, Format, Operation, overview};
 
-use crate::machine;
+use violet_measure::machine;
 use violet_results::result::Cost;
 
 /// The statistic that differs between two processes at one address.

@@ -10,9 +10,9 @@ use violet_client::{Client, Format};
 
 use super::cost::reported_pids;
 use super::targets::TargetServers;
-use crate::machine::HalfStopped;
 use crate::servers::given::{self, GivenServers};
 use crate::servers::nodes::Nodes;
+use violet_measure::machine::HalfStopped;
 
 /// How long a child node may take to exit after SHUTDOWN.
 const DEATH_MAX: Duration = Duration::from_secs(5);

@@ -474,7 +474,7 @@ fn text_of<'t>(table: &'t Table<'_>, word: &str) -> Option<&'t str> {
 mod tests {
     use super::*;
     use crate::plan::orders::settings::FormatName;
-    use crate::workload::KeyOrder;
+    use violet_measure::workload::KeyOrder;
 
     const PLAN: &str = "name = \"mine\"
 description = \"tries\"

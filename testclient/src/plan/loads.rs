@@ -9,8 +9,8 @@ use super::course::Course;
 use super::step::{self, Step};
 use crate::plan::orders::settings::Settings;
 use crate::plan::orders::{Order, Work};
-use crate::workload::{KeyOrder, Route};
 use violet_measure::load::course_policy;
+use violet_measure::workload::{KeyOrder, Route};
 use violet_results::cell::Asked;
 use violet_results::result::Loop;
 
@@ -173,7 +173,7 @@ pub fn rest_seconds(kind: &step::Grid, clients: usize) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::ValueBytes;
+    use violet_measure::workload::ValueBytes;
 
     #[test]
     fn rests_are_those_of_the_grader_of_2016() {

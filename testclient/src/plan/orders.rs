@@ -13,10 +13,10 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use self::settings::{FormatName, Settings};
-use crate::interrupt::Stop;
-use crate::names::Mark;
 use crate::session::cluster::Overrides;
+use violet_measure::interrupt::Stop;
 use violet_measure::load::PhaseProgress;
+use violet_measure::names::Mark;
 use violet_results::result::{Check, Loop, Phase};
 
 /// What the requests of a phase do.

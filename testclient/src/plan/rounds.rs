@@ -26,10 +26,10 @@ use super::course::Course;
 use super::fault_injector::FaultInjector;
 use super::faults::{OVERLOAD_RESTARTS_MAX, draw, draw_victims, new_judge};
 use super::step::{Faults, Step};
-use crate::machine::Stopped;
 use crate::servers::health::HealthPoller;
 use crate::session::judge::{Fault, Judge, Observations, OperationKind};
-use crate::values::Random;
+use violet_measure::machine::Stopped;
+use violet_measure::values::Random;
 
 /// The default of `clients`, as in a `bulk` step.
 const CLIENTS: usize = 64;

@@ -11,10 +11,10 @@ use violet_client::Format;
 use violet_client::members::key;
 use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol, Shape, Verb, Workload, batches_items};
 
-use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
-use crate::workload::KeyOrder;
+use violet_measure::interrupt::Stop;
 use violet_measure::load::IdKind;
+use violet_measure::workload::KeyOrder;
 
 /// Sockets or connections of most loads.
 pub const CLIENTS: usize = 16;

@@ -10,8 +10,8 @@ use anyhow::Result;
 use violet_client::{Client, Format, Operation, Refusal, RetryPolicy, Status};
 use violet_measure::access;
 
-use crate::machine::{self, Signal, Stopped, await_end};
 use crate::session::alive;
+use violet_measure::machine::{self, Signal, Stopped, await_end};
 
 /// How long a server may take to exit.
 const DEATH_MAX: Duration = Duration::from_secs(5);

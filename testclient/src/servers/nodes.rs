@@ -16,8 +16,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal};
 use violet_cli_support::child;
 
-use crate::machine::ResumeWatch;
-use crate::values::Random;
+use violet_measure::machine::ResumeWatch;
+use violet_measure::values::Random;
 
 /// How long a node may take to end after SIGTERM.
 const END_TIME_MAX: Duration = Duration::from_secs(10);

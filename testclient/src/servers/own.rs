@@ -11,7 +11,7 @@ use violet_client::Format;
 use super::health::HealthPoller;
 use super::nodes::{Nodes, Recipe};
 use super::scratch::Scratch;
-use crate::interrupt::Stop;
+use violet_measure::interrupt::Stop;
 
 /// The least timeout for forming a cluster or settling.
 const START_MAX: Duration = Duration::from_secs(30);

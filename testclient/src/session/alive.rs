@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 use violet_client::{Format, RetryPolicy, Status};
 
-use crate::batch;
 use crate::session::watch;
+use violet_measure::batch;
 use violet_measure::load::phase::format_name;
 use violet_measure::load::{Ask, Call};
 

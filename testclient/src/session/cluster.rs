@@ -19,19 +19,19 @@ use anyhow::Result;
 use violet_client::wire::encode_request;
 use violet_client::{Format, Key, MessageId, Operation, Refusal, Reply, Request, Status, Value};
 
-use crate::batch;
-use crate::interrupt::Stop;
-use crate::names::Mark;
-use crate::raw_datagram;
 use crate::session::watch::{self, Awaited, Watch, describe};
 use crate::settings::CheckArguments;
-use crate::values::Random;
 pub use finding::{Finding, StageResult, fail, precondition};
 pub use overrides::{Overrides, Year};
 use trail::Trail;
 pub use value_text::show;
 use violet_measure::access;
+use violet_measure::batch;
+use violet_measure::interrupt::Stop;
 use violet_measure::load::course_policy;
+use violet_measure::names::Mark;
+use violet_measure::raw_datagram;
+use violet_measure::values::Random;
 use violet_measure::wiping::Wiping;
 
 /// A stage fails after this many "overloaded" replies in a row to one operation.

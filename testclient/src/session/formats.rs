@@ -10,9 +10,9 @@ use violet_client::{Format, Operation};
 use violet_measure::load::phase::format_name;
 use violet_measure::wiping;
 
-use crate::report::Progress;
 use crate::session::cluster::Cluster;
 use crate::session::watch::{self, Life};
+use violet_measure::report::Progress;
 
 /// How long format detection waits for a reply. It sends at least 30 probes in that time.
 const DETECTION_PATIENCE: Duration = Duration::from_secs(3);

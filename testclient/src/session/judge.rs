@@ -31,8 +31,8 @@ use crate::session::watch::Watch;
 
 pub use self::keys::KeySet;
 pub use self::observations::Observations;
-use crate::workload::ledger::Ledger;
 use violet_measure::load::{Ask, End};
+use violet_measure::workload::ledger::Ledger;
 
 /// The clock skew that is tolerated between nodes that cannot communicate.
 const CLOCK_ERROR_MAX: Duration = Duration::from_millis(5);
@@ -355,8 +355,8 @@ impl Books {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::values::{Random, Sizes};
     use violet_client::{MessageId, Value};
+    use violet_measure::values::{Random, Sizes};
 
     fn judge(format: Format) -> Judge {
         Judge::new(KeySet::drawn(&mut Random::new(1), 3, Sizes::Fixed(20)), format)

@@ -21,15 +21,15 @@ use violet_client::wire::encode_request;
 use violet_client::{Format, MessageId, Operation, Refusal, Request, Value};
 use violet_measure::access;
 
-use crate::batch;
-use crate::interrupt::Stop;
-use crate::tally::Tally;
 pub use bad_reply::{Awaited, BadReply, is_mangled_as_text};
 use death::Sent;
 pub use death::{Death, Suspect, describe};
 pub use probe::{Life, has_high_checksum, health_check, socket_for};
 use probe::{Probe, Target};
+use violet_measure::batch;
+use violet_measure::interrupt::Stop;
 use violet_measure::load::{Ask, Call, End, Unmatched};
+use violet_measure::tally::Tally;
 
 /// Longer than any client of the course waits for a reply.
 const SILENCE_MAX: Duration = Duration::from_secs(8);

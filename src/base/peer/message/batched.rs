@@ -13,10 +13,10 @@ use super::super::fields::{
     ReadWrite, Reader, push_key, push_request, push_session, push_u64, push_value, push_version,
 };
 use crate::ids::{RequestKey, Version};
-use violet_client::wire::batch::REQUESTS_MAX;
-use violet_client::wire::item::CONFLICT;
-use violet_client::wire::session::SessionId;
-use violet_client::{Key, Status, Value};
+use violet_wire::batch::REQUESTS_MAX;
+use violet_wire::item::CONFLICT;
+use violet_wire::session::SessionId;
+use violet_wire::{Key, Status, Value};
 
 /// A longer request or value travels in a frame of its own, where the cost per frame no longer matters.
 pub const ENTRY_BYTES_MAX: usize = 16 * 1024;

@@ -8,9 +8,9 @@ use super::{
     ReadRole, Room, Roots, WriteOutcome,
 };
 use crate::ids::{Form, MemberId, OwnAddress};
-use violet_client::Status;
-use violet_client::wire::item::CONFLICT;
-use violet_client::wire::{Format, MessageId};
+use violet_wire::Status;
+use violet_wire::item::CONFLICT;
+use violet_wire::{Format, MessageId};
 
 impl<'a> Message<'a> {
     /// Decodes a message; `None` if the body is malformed.

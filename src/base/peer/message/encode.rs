@@ -6,9 +6,9 @@ use super::super::fields::{
 };
 use super::super::fragments::Fragment;
 use super::{CompletionRecord, Coverage, FastPath, Message, ReadRole, Room, WriteOutcome};
-use violet_client::Status;
-use violet_client::wire::Format;
-use violet_client::wire::session::SessionId;
+use violet_wire::Format;
+use violet_wire::Status;
+use violet_wire::session::SessionId;
 
 impl Message<'_> {
     /// Appends the message.

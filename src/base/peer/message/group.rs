@@ -7,8 +7,8 @@
 use super::super::fields::{ReadWrite, Reader, push_session, push_u64, push_write};
 use super::Write;
 use crate::ids::MemberId;
-use violet_client::wire::batch::REQUESTS_MAX;
-use violet_client::wire::session::SessionId;
+use violet_wire::batch::REQUESTS_MAX;
+use violet_wire::session::SessionId;
 
 const IS_ENTRY: u8 = 1;
 const REPLACES: u8 = 2;

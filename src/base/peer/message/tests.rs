@@ -103,7 +103,7 @@ fn samples() -> Vec<Message<'static>> {
         Message::Completion { token: 8, known: CompletionRecord::NoRoom, number: None },
         Message::Completion { token: 8, known: CompletionRecord::Nothing, number: None },
         Message::Completion { token: 8, known: CompletionRecord::Done(1), number: None },
-        Message::Finished { session: None, request, status: violet_client::Status::Success },
+        Message::Finished { session: None, request, status: violet_wire::Status::Success },
         Message::Probe { stamp: 9, late: true },
         Message::Echo { queued_us: None, stamp: 9, received: None },
         Message::Fragment(Fragment { whole: 7, whole_bytes: 3_000, index: 2, bytes: b"part" }),
@@ -180,7 +180,7 @@ fn samples_3() -> Vec<Message<'static>> {
         Message::Write { token: 1, write, session, hint_for: None, replaces: true, only_if_present: false },
         Message::Witness { token: 1, coordinator: MemberId(8), write, session },
         Message::AskCompletion { token: 1, request, session, room: None },
-        Message::Finished { request, session, status: violet_client::Status::Success },
+        Message::Finished { request, session, status: violet_wire::Status::Success },
         Message::Echo { stamp: 4, queued_us: Some(5), received: None },
         Message::Writes { token: 1, entries: entries.leak() },
         Message::WritesStored { token: 1, outcome: GroupOutcome { applied: 3, existed: 2, failed: 4 } },
@@ -218,11 +218,11 @@ fn samples_3() -> Vec<Message<'static>> {
 /// The forms that record format 2 adds.
 fn samples_5() -> Vec<Message<'static>> {
     let (version, request) = (Version { time: 7, writer: 9 }, RequestKey(5));
-    let value = violet_client::Value { bytes: b"value", version: 1 };
+    let value = violet_wire::Value { bytes: b"value", version: 1 };
     let mut samples = vec![
         Message::ReadValue { token: 1, version, value, item: Some((2, 3)) },
         Message::Completion { token: 1, known: CompletionRecord::Nothing, number: Some(2) },
-        Message::Finished { request, session: None, status: violet_client::wire::item::CONFLICT },
+        Message::Finished { request, session: None, status: violet_wire::item::CONFLICT },
         Message::Compared {
             floor: 6,
             origin: Some(4),
@@ -298,11 +298,7 @@ fn samples_8() -> Vec<Message<'static>> {
             age_ms: 4,
             bytes: b"part",
         }),
-        Message::Finished {
-            request: RequestKey(5),
-            session: None,
-            status: violet_client::Status::OutOfSpace,
-        },
+        Message::Finished { request: RequestKey(5), session: None, status: violet_wire::Status::OutOfSpace },
         Message::ReadMiss { token: 6, certainty: Certainty::Proven, removed: Version::default() },
         notice(Notice::Absent(vec![(1, 2)])),
         notice(Notice::TakeOver(1, partitions())),

@@ -5,13 +5,13 @@
 use super::Link;
 use super::sealing::{Stamp, count_frames};
 use crate::cluster::{ClusterView, Member};
-use crate::metrics::Metric;
-use crate::metrics::traffic::{FrameKind, Sent};
 use crate::outbox::{Bundling, Lane, Outbox, Staged};
-use crate::peer::bundle::{self, LENGTH_BYTES};
-use crate::peer::fragments::{self, GROUP_FRAGMENTS};
-use crate::peer::{BUNDLES_SINCE, JOINED_BYTES_MAX};
-use crate::time::{Duration, Instant};
+use violet_base::metrics::Metric;
+use violet_base::metrics::traffic::{FrameKind, Sent};
+use violet_base::peer::bundle::{self, LENGTH_BYTES};
+use violet_base::peer::fragments::{self, GROUP_FRAGMENTS};
+use violet_base::peer::{BUNDLES_SINCE, JOINED_BYTES_MAX};
+use violet_base::time::{Duration, Instant};
 
 /// The most data fragments in a bundle. A remote member is limited to one parity group, because a loss costs it more.
 const FRAGMENTS_MAX: usize = 3 * GROUP_FRAGMENTS;

@@ -8,11 +8,11 @@ mod members;
 
 use super::Link;
 use crate::cluster::Turn;
-use crate::events::Level;
 use crate::outbox::Outbox;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use violet_base::events::Level;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// How long GSO stays off when bursts are first found to be lost. Each recurrence doubles the time, up to [`OFF_FOR_MAX`].
 const OFF_FOR_MIN: Duration = Duration::from_secs(10 * 60);

@@ -7,10 +7,10 @@
 //! Invariant: under a steady load the choice settles. Chains may shorten the queue themselves, so each return to witnesses that
 //! fails makes the next one wait four times as long.
 
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// A link with at least this RTT saves hops rather than packets, however busy the CPU is.
 pub(super) const WIDE_AREA_FROM: Duration = Duration::from_millis(25);

@@ -4,12 +4,12 @@ use super::relay::Path;
 use super::sealing::{Route, count_frames};
 use super::{Link, Payload, SMALL_BYTES_MAX};
 use crate::cluster::{ClusterView, Member, Turn};
-use crate::metrics::traffic::FrameKind;
 use crate::outbox::{Bundling, Lane, Outbox};
-use crate::peer::Message;
-use crate::peer::message::answered::push_answered;
-use crate::peer::notice::Notice;
-use crate::time::Instant;
+use violet_base::metrics::traffic::FrameKind;
+use violet_base::peer::Message;
+use violet_base::peer::message::answered::push_answered;
+use violet_base::peer::notice::Notice;
+use violet_base::time::Instant;
 
 /// The most bytes before the list entries in a frame body: an empty acknowledgement list, the kind and the other fields.
 const LIST_HEADER_BYTES_MAX: usize = 32;

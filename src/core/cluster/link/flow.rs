@@ -9,11 +9,11 @@ use super::retry::{PROCESSING_TIME, Topics};
 use super::rtt::Rtt;
 use super::stream::Stream;
 use super::window::Window;
-use crate::ids::Generation;
-use crate::peer::stream::Class;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use violet_base::ids::Generation;
+use violet_base::peer::stream::Class;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// The RTT from which a member counts as remote.
 pub(super) const FAR_FROM: Duration = Duration::from_millis(2);

@@ -2,12 +2,12 @@
 //!
 //! Invariant: a message is delivered only if all its parts were accepted in order, from one start of its sender.
 
-use crate::ids::{Generation, MemberId};
-use crate::peer::bulk::LARGE_FRAME_BYTES_MAX;
-use crate::peer::stream::Part;
-use crate::time::{Duration, Instant};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::peer::bulk::LARGE_FRAME_BYTES_MAX;
+use violet_base::peer::stream::Part;
+use violet_base::time::{Duration, Instant};
 
 /// The limit on incomplete messages from all members. Further ones are dropped, and their senders retry.
 pub const INBOX_BYTES_MAX: usize = 16 << 20;

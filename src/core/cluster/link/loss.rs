@@ -6,10 +6,10 @@
 use super::Link;
 use crate::cluster::{Member, Peer, Turn};
 use crate::outbox::{Bundling, Outbox};
-use crate::peer::{Message, TRACKING_SINCE};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use violet_base::peer::{Message, TRACKING_SINCE};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// A packet loss stops counting as recent after this time, or after [`REMEMBERED_FRAMES`] more frames were sent.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);

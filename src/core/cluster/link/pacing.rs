@@ -6,13 +6,13 @@ use super::retry::{PROCESSING_TIME, Topic};
 use super::stream::Connection;
 use super::{Demand, Link, PayloadId, QUEUED_BYTES_MAX, SMALL_BYTES_MAX};
 use crate::cluster::{Peer, Turn};
-use crate::inject;
-use crate::limits::Limits;
-use crate::metrics::Metric;
-use crate::peer::FLOW_CONTROL_SINCE;
-use crate::peer::stream::Class;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::inject;
+use violet_base::limits::Limits;
+use violet_base::metrics::Metric;
+use violet_base::peer::FLOW_CONTROL_SINCE;
+use violet_base::peer::stream::Class;
+use violet_base::time::{Duration, Instant};
 
 /// Once the resend budget is half spent, a link may resend only this many packets per review, so that a lossy link does
 /// not starve the others.

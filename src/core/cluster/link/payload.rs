@@ -1,12 +1,12 @@
 //! Describes a message with a value of more than one packet, which a link may queue for its stream.
 
-use crate::ids::{Token, Version};
-use crate::metrics::traffic::FrameKind;
-use crate::peer::Message;
-use crate::peer::stream::Class;
-use crate::time::{Duration, Instant};
 use std::hash::{Hash, Hasher};
-use violet_client::Key;
+use violet_base::ids::{Token, Version};
+use violet_base::metrics::traffic::FrameKind;
+use violet_base::peer::Message;
+use violet_base::peer::stream::Class;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Key;
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// A value of up to this length fits one packet with its message, and is always sent by UDP.

@@ -6,7 +6,7 @@
 //! Invariant: loss that a much lower rate does not end is random, and limits nothing.
 
 use super::loss::{FREQUENT_SHARE, HEAVY_SHARE};
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The rate estimate falls no lower than this fraction (1/n) of the first one. Loss that persists at that rate is random.
 const RANDOM_BELOW_SHARE: u64 = 3;

@@ -3,9 +3,9 @@
 use super::{FAR_FROM, Link};
 use crate::cluster::ejection::PROBE_EVERY;
 use crate::cluster::{ClusterView, Peer, Turn};
-use crate::peer::Message;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::peer::Message;
+use violet_base::time::{Duration, Instant};
 
 /// The probe interval while the RTT is uncertain or a stream is busy.
 const PROBE_SOON: Duration = Duration::from_millis(100);

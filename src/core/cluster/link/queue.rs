@@ -6,12 +6,12 @@
 //! new copy on a fast link, so a value arrives however long its transfer takes.
 
 use super::payload::{Header, PayloadId};
-use crate::peer::stream::Class;
-use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use violet_base::peer::stream::Class;
+use violet_base::time::{Duration, Instant};
 
 /// What a byte of each class costs in virtual time. Repair gets a quarter of the link beside writes or replies, and a seventh
 /// beside both.

@@ -4,9 +4,9 @@
 //! plus a processing time. It then grows with the time already waited, which is exponential backoff without a counter.
 
 use crate::cluster::Turn;
-use crate::ids::MemberId;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use violet_base::ids::MemberId;
+use violet_base::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The time that a member gets to handle a message, unless a setting or an fsync determines it.

@@ -2,9 +2,9 @@
 //!
 //! Its samples come from probes, and exclude the time that those waited at either node. They include the queues of the network.
 
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant, LeastDuration};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant, LeastDuration};
 
 /// How many recent samples bound the estimate, which therefore follows a change within that many samples.
 const RECENT: usize = 3;

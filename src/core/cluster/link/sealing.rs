@@ -5,15 +5,15 @@
 use super::Link;
 use super::relay::Path;
 use crate::cluster::Member;
-use crate::config::CutFrames;
-use crate::metrics::Metric;
-use crate::metrics::traffic::{FrameKind, Sent};
 use crate::outbox::{Lane, Outbox};
-use crate::peer::fragments::{self, Fragment};
-use crate::peer::message::answered::push_answered;
-use crate::peer::{BATCHES_SINCE, Envelope, MemberStatus, Message};
-use crate::time::Instant;
 use std::sync::atomic::Ordering;
+use violet_base::config::CutFrames;
+use violet_base::metrics::Metric;
+use violet_base::metrics::traffic::{FrameKind, Sent};
+use violet_base::peer::fragments::{self, Fragment};
+use violet_base::peer::message::answered::push_answered;
+use violet_base::peer::{BATCHES_SINCE, Envelope, MemberStatus, Message};
+use violet_base::time::Instant;
 
 /// The time at which a handler sent a message, and this node's packed status at that time. The receiver judges a late
 /// frame by both, so neither may be read later, when the frame is sealed.

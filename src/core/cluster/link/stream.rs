@@ -7,9 +7,9 @@ use super::payload::Header;
 use super::queue::{Queue, Slice};
 use super::retry::{PROCESSING_TIME, backoff};
 use super::rtt::Rtt;
-use crate::peer::stream::Class;
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
+use violet_base::peer::stream::Class;
+use violet_base::time::{Duration, Instant};
 
 /// The bytes per second that are assumed before the first measurement, within a site and beyond.
 const NEAR_RATE: u64 = 100_000_000;

@@ -11,17 +11,17 @@ use super::retry::PROCESSING_TIME;
 use super::stream::{Connection, Stream};
 use super::{DATAGRAM_VALUE_BYTES_MAX, Link, Payload, QUEUED_BYTES_MAX};
 use crate::cluster::{ClusterView, Member, Peer};
-use crate::inject;
-use crate::metrics::Metric;
-use crate::metrics::traffic::FrameKind;
 use crate::outbox::Outbox;
-use crate::peer::message::answered::push_answered;
-use crate::peer::stream::{Class, Part};
-use crate::peer::{FLOW_CONTROL_SINCE, Message};
-use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::inject;
+use violet_base::metrics::Metric;
+use violet_base::metrics::traffic::FrameKind;
+use violet_base::peer::message::answered::push_answered;
+use violet_base::peer::stream::{Class, Part};
+use violet_base::peer::{FLOW_CONTROL_SINCE, Message};
+use violet_base::time::{Duration, Instant};
 
 /// What the driver must do with the connection to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum StreamStep {
     Connect {
         /// The member's address.
         to: SocketAddr,
-        /// The member knows [frame streams](crate::peer::stream). Otherwise it needs a bulk connection.
+        /// The member knows [frame streams](violet_base::peer::stream). Otherwise it needs a bulk connection.
         has_parts: bool,
         /// Whether a bulk connection, if one is needed, must use TLS.
         is_encrypted: bool,

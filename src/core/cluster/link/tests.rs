@@ -7,9 +7,9 @@ use super::rtt::Rtt;
 use super::stream::{Connection, Stream};
 use super::window::{WINDOW_BYTES_MIN, Window};
 use super::*;
-use crate::metrics::traffic::FrameKind;
-use crate::peer::stream::{Class, Part};
-use crate::time::Instant;
+use violet_base::metrics::traffic::FrameKind;
+use violet_base::peer::stream::{Class, Part};
+use violet_base::time::Instant;
 
 const STALE_AFTER: Duration = Duration::from_secs(2);
 

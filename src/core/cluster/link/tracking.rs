@@ -6,16 +6,16 @@
 use super::Link;
 use super::retry::RESEND_MARGIN;
 use crate::cluster::{Member, Turn};
-use crate::ids::{Generation, MemberId};
-use crate::metrics::Metric;
-use crate::metrics::traffic::FrameKind;
 use crate::outbox::Outbox;
-use crate::peer::{Message, TRACKING_SINCE};
-use crate::sync::Mutex;
-use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use violet_base::ids::{Generation, MemberId};
+use violet_base::metrics::Metric;
+use violet_base::metrics::traffic::FrameKind;
+use violet_base::peer::{Message, TRACKING_SINCE};
+use violet_base::sync::Mutex;
+use violet_base::time::Instant;
 
 /// The limit on the messages that all links keep for resending. Further ones are sent once.
 const KEPT_BYTES_MAX: usize = 1 << 20;

@@ -10,11 +10,11 @@
 
 use super::policer::{Policer, Round};
 use super::rtt::Rtt;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// The smallest window.
 pub(super) const WINDOW_BYTES_MIN: u64 = 64 << 10;

@@ -14,10 +14,10 @@
 
 use super::compare::{Comparison, KIND_FOCA};
 use super::{FocaRuntime, ListingReason, Membership, Name, SEED_GRACE};
-use crate::ids::{Generation, MemberId};
-use crate::time::Instant;
 use foca::{Codec, Member, PostcardCodec};
 use std::net::SocketAddr;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// How a cluster was founded, in the order of the IDs: in a merge, the earlier variant wins.
@@ -220,8 +220,8 @@ impl Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::GossipPreset;
-    use crate::time::Duration;
+    use violet_base::config::GossipPreset;
+    use violet_base::time::Duration;
 
     fn address(port: u16) -> SocketAddr {
         ([10, 0, 0, 1], port).into()

@@ -121,7 +121,7 @@ fn encoded(name: &Name, incarnation: u16, state: State) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Site;
+    use violet_base::ids::Site;
 
     #[test]
     fn a_site_is_carried_and_without_one_nothing_changes() {
@@ -177,7 +177,7 @@ mod tests {
         let list = list(2_000);
         let refs: Vec<_> = list.iter().collect();
         let (from, to) = (member(9_000, State::Alive), member(9_001, State::Alive));
-        let mut arrived = crate::sorted::VecSet::new();
+        let mut arrived = violet_base::sorted::VecSet::new();
         for start in (0..2_000).step_by(500) {
             let packets = record_packets(&from, to.id(), &refs, start);
             assert_eq!(packets.len(), COMPARE_PACKETS_MAX);

@@ -2,13 +2,13 @@
 //! active member is retried indefinitely.
 
 use super::{FocaRuntime, Membership, Name, pace};
-use crate::ids::MemberId;
-use crate::sorted::VecSet;
-use crate::time::Instant;
 use ahash::RandomState;
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::ops::Bound;
+use violet_base::ids::MemberId;
+use violet_base::sorted::VecSet;
+use violet_base::time::Instant;
 
 impl Membership {
     /// Announces this node, round-robin, to a few known addresses without an active member. The members take turns.

@@ -2,9 +2,9 @@
 
 use super::Name;
 use super::compare::KIND_FOCA;
-use crate::time::Duration;
 use foca::{Notification, Timer};
 use std::net::SocketAddr;
+use violet_base::time::Duration;
 
 /// The packets, timers and notifications that one call into foca has produced.
 #[derive(Debug, Default)]

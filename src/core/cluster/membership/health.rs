@@ -18,10 +18,10 @@
 //! nack either. Hearing no member at all during a probe stands in for a missing nack.
 
 use super::Name;
-use crate::sorted::{VecMap, VecSet};
-use crate::time::{Duration, Instant};
 use foca::{Header, Incarnation, Message, ProbeNumber};
 use std::net::SocketAddr;
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::time::{Duration, Instant};
 
 /// The highest score, at which timeouts are eight times as long.
 const SCORE_MAX: u32 = 7;

@@ -3,13 +3,13 @@
 //! Invariant: an identity without a site, whose ID derives from its address, keeps its original encoding. Early 0.1.0
 //! cannot decode one with another ID.
 
-use crate::ids::{Generation, MemberId, Site};
 use foca::Identity;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::net::SocketAddr;
+use violet_base::ids::{Generation, MemberId, Site};
 
 /// Flags in the encoded generation. Generations are milliseconds since the epoch, so none has these bits.
 const HAS_SITE: u64 = 1 << 63;

@@ -5,11 +5,11 @@
 //! ([`super::health`]).
 
 use super::cluster_id::ClusterTag;
-use crate::config::GossipPreset;
-use crate::peer::{ENVELOPE_BYTES, JOINED_BYTES_MAX};
-use crate::time::Duration;
 use foca::PeriodicParams;
 use std::num::{NonZeroU8, NonZeroUsize};
+use violet_base::config::GossipPreset;
+use violet_base::peer::{ENVELOPE_BYTES, JOINED_BYTES_MAX};
+use violet_base::time::Duration;
 
 /// The largest gossip datagram, small enough to avoid IP fragmentation.
 pub(super) const DATAGRAM_BYTES_MAX: usize = JOINED_BYTES_MAX;

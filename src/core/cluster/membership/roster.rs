@@ -10,12 +10,12 @@
 
 use super::compare::record_packets;
 use super::{MemberState, Membership, Name, REFRESH_EVERY, SEED_GRACE};
-use crate::ids::{MemberId, Site};
-use crate::sorted::{CompactSort, VecMap, VecSet};
-use crate::time::{Duration, Instant};
 use foca::{Incarnation, Member, State};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use violet_base::ids::{MemberId, Site};
+use violet_base::sorted::{CompactSort, VecMap, VecSet};
+use violet_base::time::{Duration, Instant};
 
 const FORGOTTEN: Incarnation = Incarnation::MAX;
 const LEFT: Incarnation = Incarnation::MAX - 1;

@@ -3,7 +3,7 @@
 
 use super::world::{BEGIN, Starved, World, address_of, ms};
 use super::*;
-use crate::sorted::VecMap;
+use violet_base::sorted::VecMap;
 
 const LAN: GossipPreset = GossipPreset::Lan;
 

@@ -1,9 +1,9 @@
 //! A priority queue of foca's timers. Invariant: due timers fire in the order that foca requires.
 
 use super::Name;
-use crate::time::Instant;
 use foca::Timer;
 use std::collections::BTreeMap;
+use violet_base::time::Instant;
 
 /// A pending foca timer.
 #[derive(Debug)]

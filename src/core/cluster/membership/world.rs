@@ -5,17 +5,17 @@
 //! reading and ticking. Like the control plane, it drops its queued packets after a pause beyond the fence timeout.
 
 use super::{Known, MemberState, Membership, Name};
-use crate::config::GossipPreset;
-use crate::ids::MemberId;
-use crate::ids::Site;
-use crate::peer::ENVELOPE_BYTES;
-use crate::sorted::VecMap;
-use crate::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::net::SocketAddr;
+use violet_base::config::GossipPreset;
+use violet_base::ids::MemberId;
+use violet_base::ids::Site;
+use violet_base::peer::ENVELOPE_BYTES;
+use violet_base::sorted::VecMap;
+use violet_base::time::{Duration, Instant};
 
 const FENCE_AFTER: Duration = Duration::from_millis(300);
 /// The virtual moment at which every run begins.

@@ -4,8 +4,8 @@
 
 use super::{Peer, Traffic};
 use crate::cluster::inbound::{Inbound, Watermarks};
-use crate::time::Instant;
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::time::Instant;
 
 /// The sequence numbers of a [`Peer`], and how its absence began.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the bounds leave enough capacity to fill every replica slot.
 
-use crate::sorted::VecMap;
+use violet_base::sorted::VecMap;
 
 /// The replica slots of the fullest member, as a fraction of the mean: `LOAD_MAX.0 / LOAD_MAX.1`.
 const LOAD_MAX: (usize, usize) = (11, 10);

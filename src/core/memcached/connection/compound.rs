@@ -10,8 +10,8 @@ use crate::memcached::{OLD_MEMBER, Step, Tally, meta};
 use crate::replica::numbers::token_of;
 use crate::requests::Requests;
 use crate::requests::op::{Extension, LocalCommand};
-use crate::time::Instant;
-use violet_client::wire::item::{Command, Verb, key_of};
+use violet_base::time::Instant;
+use violet_wire::item::{Command, Verb, key_of};
 
 impl Connection {
     #[inline(never)]

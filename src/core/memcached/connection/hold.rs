@@ -4,7 +4,7 @@
 
 use super::Connection;
 use crate::memcached::output::OUTPUT_BYTES_MAX;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// How long output is normally held. Including the timer's latency, a reply waits at most 1 ms.
 const HELD_FOR_MAX: Duration = Duration::from_micros(900);

@@ -3,13 +3,13 @@
 use super::Connection;
 use crate::memcached::login::{Login, Verdict};
 use crate::memcached::{Action, Role, State, Step, Users, binary, read_only};
-use crate::metrics::Metric;
 use crate::node::Node;
 use crate::outbox::Outbox;
 use crate::requests::access::Credential;
 use std::sync::Arc;
-use violet_client::Status;
-use violet_client::wire::item::Verb;
+use violet_base::metrics::Metric;
+use violet_wire::Status;
+use violet_wire::item::Verb;
 
 impl Connection {
     /// Makes a new connection execute nothing until its client has logged in as one of these users.

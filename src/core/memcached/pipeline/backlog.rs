@@ -6,7 +6,7 @@ use super::Pipeline;
 use crate::memcached::output::{Buffers, OUTPUT_BYTES_MAX};
 use crate::memcached::slot::State;
 use crate::memcached::{Outcome, Style};
-use violet_client::Status;
+use violet_wire::Status;
 
 /// The limit on replies that are formatted early. Further replies take a slot each, so that the window limits them.
 const BACKLOG_BYTES_MAX: usize = 3 * OUTPUT_BYTES_MAX;

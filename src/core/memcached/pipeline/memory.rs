@@ -11,7 +11,7 @@ use crate::memcached::BufferAllowance;
 use crate::memcached::output::OUTPUT_BYTES_MAX;
 use crate::memcached::slot::{Slot, Waiting};
 use crate::memcached::window::{PARALLEL_BYTES_MAX, Window};
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The memory up to which large replies wait for earlier ones. It exceeds the window, because they may be longer than
 /// expected.

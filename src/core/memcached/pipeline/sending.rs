@@ -6,12 +6,12 @@ use crate::cluster::link::SMALL_BYTES_MAX;
 use crate::cluster::link::retry::{PROCESSING_TIME, backoff};
 use crate::memcached::slot::{Request, Waiting};
 use crate::memcached::{BUSY, BufferAllowance, Context};
-use crate::metrics::Metric;
 use crate::requests::Requests;
 use crate::requests::op::{Op, ReplyTo};
-use crate::time::{Duration, Instant};
 use smallvec::SmallVec;
-use violet_client::wire::batch::REQUESTS_MAX;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_wire::batch::REQUESTS_MAX;
 
 impl Pipeline {
     /// Sends the requests that are new or due for a retry, and fails the commands that have used up their timeout.

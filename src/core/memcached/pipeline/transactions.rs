@@ -12,9 +12,9 @@ use crate::memcached::{Context, Step, Style, Tally};
 use crate::replica::numbers::token_of;
 use crate::requests::Requests;
 use crate::requests::op::LocalCommand;
-use crate::time::Instant;
-use violet_client::Status;
-use violet_client::wire::item::Verb;
+use violet_base::time::Instant;
+use violet_wire::Status;
+use violet_wire::item::Verb;
 
 impl Pipeline {
     /// Adds a command that [`Pipeline::resume`] starts.

@@ -1,7 +1,7 @@
 //! The recent queueing delay on this node. A peer's reply may be waiting unread for that long.
 
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use violet_base::time::{Duration, Instant};
 
 /// How long a local queueing delay extends the suspicion timeout.
 const LOCAL_DELAY_WINDOW: Duration = Duration::from_secs(1);

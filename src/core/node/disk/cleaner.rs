@@ -8,13 +8,15 @@
 //! and the log is marked as salvaged until all such records are replaced.
 
 use crate::cluster::ClusterView;
-use crate::log::{Entry, Location, Log, PinnedLog, PinnedReader, ReadSlot, Writer, entries_of, is_damage};
 use crate::replica::Replica;
-use crate::storage::ram::Tiered;
-use crate::storage::{ColdValue, Cursor, Record};
-use crate::time::{Duration, Instant};
-use violet_client::Key;
-use violet_client::members::snapshot::Locator;
+use violet_base::time::{Duration, Instant};
+use violet_store::log::{
+    Entry, Location, Log, PinnedLog, PinnedReader, ReadSlot, Writer, entries_of, is_damage,
+};
+use violet_store::storage::ram::Tiered;
+use violet_store::storage::{ColdValue, Cursor, Record};
+use violet_wire::Key;
+use violet_wire::bulk::snapshot::Locator;
 
 /// About how many bytes one step reads.
 const STEP_BYTES: usize = 256 << 10;

@@ -11,12 +11,12 @@
 use super::Fencing;
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::ids::MemberId;
-use crate::peer::REMOVAL_NOTICES_SINCE;
-use crate::peer::notice::Notice;
-use crate::sorted::VecMap;
-use crate::time::Duration;
 use std::cmp::Ordering;
+use violet_base::ids::MemberId;
+use violet_base::peer::REMOVAL_NOTICES_SINCE;
+use violet_base::peer::notice::Notice;
+use violet_base::sorted::VecMap;
+use violet_base::time::Duration;
 
 /// A member's status counts only if its last frame is this recent.
 const STATUS_VALID_FOR: Duration = Duration::from_millis(500);

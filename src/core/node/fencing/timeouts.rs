@@ -2,11 +2,11 @@
 
 use super::Fencing;
 use crate::cluster::{ClusterView, Member, MemberState, Turn};
-use crate::peer::NOTICES_SINCE;
-use crate::peer::notice::Notice;
 use crate::replica::state::timeouts::{self, SUSPECT_AFTER_ASSUMED};
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use violet_base::peer::NOTICES_SINCE;
+use violet_base::peer::notice::Notice;
+use violet_base::time::{Duration, Instant};
 
 /// The two timeouts as configured.
 #[derive(Clone, Copy, Debug)]

@@ -4,11 +4,11 @@
 
 use super::FloorExchange;
 use crate::cluster::Turn;
-use crate::events::Level;
-use crate::ids::Token;
 use crate::node::current_view::TICK_EVERY;
-use crate::peer::notice::{FlushSchedule, Notice};
-use crate::time::{Duration, Instant};
+use violet_base::events::Level;
+use violet_base::ids::Token;
+use violet_base::peer::notice::{FlushSchedule, Notice};
+use violet_base::time::{Duration, Instant};
 
 /// After a pause, the members have this long to report a newer schedule. A node gets about one report per tick.
 const REPORTS_WITHIN: Duration = Duration::from_secs(1);

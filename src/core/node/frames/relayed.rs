@@ -4,11 +4,11 @@
 
 use super::Node;
 use crate::cluster::Turn;
-use crate::ids::OwnAddress;
-use crate::metrics::Metric;
 use crate::outbox::Datagram;
-use crate::peer::Message;
-use crate::time::Instant;
+use violet_base::ids::OwnAddress;
+use violet_base::metrics::Metric;
+use violet_base::peer::Message;
+use violet_base::time::Instant;
 
 impl Node {
     /// Handles [`Message::Relay`] and [`Message::Relayed`].

@@ -3,11 +3,11 @@
 
 use super::Metadata;
 use crate::cluster::Turn;
-use crate::ids::MemberId;
-use crate::peer::HANDOVERS_SINCE;
-use crate::peer::notice::Notice;
-use crate::sorted::CompactSort;
-use crate::time::Instant;
+use violet_base::ids::MemberId;
+use violet_base::peer::HANDOVERS_SINCE;
+use violet_base::peer::notice::Notice;
+use violet_base::sorted::CompactSort;
+use violet_base::time::Instant;
 
 /// A notice names this many of the earliest departures, which hold the most tombstones.
 const NAMED_MAX: usize = 32;

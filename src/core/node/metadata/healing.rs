@@ -3,10 +3,10 @@
 use super::Metadata;
 use super::persisted_state::PersistedState;
 use crate::cluster::layout::replicas_in;
-use crate::config::Config;
-use crate::time::Instant;
 use std::net::SocketAddr;
 use std::ops::Range;
+use violet_base::config::Config;
+use violet_base::time::Instant;
 
 /// Whether other nodes should have copies of a directory's data. If not, only the operator can decide about its damage.
 #[must_use]

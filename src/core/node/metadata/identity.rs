@@ -9,12 +9,12 @@
 use super::Metadata;
 use crate::cluster::MemberState;
 use crate::cluster::membership::Name;
-use crate::ids::{Generation, MemberId};
-use crate::peer::greeting::IdMode;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-use violet_client::members::operations::forget::{DONE, NOT_YET, UNKNOWN};
+use violet_base::ids::{Generation, MemberId};
+use violet_base::peer::greeting::IdMode;
+use violet_wire::bulk::operations::forget::{DONE, NOT_YET, UNKNOWN};
 
 /// A node's identity and member list as stored in its log. It is encoded with `postcard`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ impl Metadata {
     }
 
     /// Has the controller forget the dead members with this address, name or ID. Returns a code of
-    /// [`forget`](violet_client::members::operations::forget) and a sentence.
+    /// [`forget`](violet_wire::bulk::operations::forget) and a sentence.
     pub fn forget(&self, text: &str) -> (u8, String) {
         if !self.states.condition().is_serving() {
             return (NOT_YET, "this node is not in service; retry when it is ready".into());

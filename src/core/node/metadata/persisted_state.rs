@@ -10,19 +10,19 @@ use super::identity::{Departure, StoredIdentity};
 use super::{Metadata, ReceivedLayouts, is_back};
 use crate::cluster::membership::Name;
 use crate::cluster::{ClusterView, MemberState};
-use crate::ids::MemberId;
-use crate::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry, read_newest_entry};
-use crate::peer::greeting::IdMode;
-use crate::peer::notice::FlushSchedule;
-use crate::peer::{MemberLists, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::completeness::{Orphans, group_by_origin};
 use crate::replica::floors::Floors;
 use crate::replica::reconcile::{DEPARTURE_MARGIN, StoredDirectory};
 use crate::replica::state::Directory;
 use crate::replica::unreplicated::{Period, Unreplicated};
-use crate::sorted::{CompactSort, VecMap};
-use crate::time::Instant;
 use serde::{Deserialize, Serialize};
+use violet_base::ids::MemberId;
+use violet_base::peer::greeting::IdMode;
+use violet_base::peer::notice::FlushSchedule;
+use violet_base::peer::{MemberLists, PartitionSet, RECEIPTS_SINCE};
+use violet_base::sorted::{CompactSort, VecMap};
+use violet_base::time::Instant;
+use violet_store::log::{Damage, Entry, RepairPlan, Slots, read_cluster_entry, read_newest_entry};
 
 /// The most absent members remembered, so that the state fits into a log entry. The longest absent are dropped first.
 const DEPARTED_MAX: usize = 4_096;

@@ -5,11 +5,11 @@
 
 use super::LayoutPlanner;
 use crate::cluster::ClusterView;
-use crate::events::Level;
 use crate::outbox::Outbox;
-use crate::peer::PartitionSet;
-use crate::peer::notice::Report;
 use crate::replica::state::Leave;
+use violet_base::events::Level;
+use violet_base::peer::PartitionSet;
+use violet_base::peer::notice::Report;
 
 /// A standby ends only when the node's share fits with this fraction (1/n) of it to spare, so that it does not flap.
 const REJOIN_MARGIN_SHARE: u64 = 8;

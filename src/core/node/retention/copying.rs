@@ -6,12 +6,12 @@
 use super::Retention;
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::ids::MemberId;
-use crate::peer::notice::Notice;
-use crate::peer::{PartitionSet, RETAINED_TOMBSTONES_SINCE};
-use crate::sorted::VecMap;
-use crate::storage::retained::Page;
 use std::ops::Range;
+use violet_base::ids::MemberId;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{PartitionSet, RETAINED_TOMBSTONES_SINCE};
+use violet_base::sorted::VecMap;
+use violet_store::storage::retained::Page;
 
 /// The first byte of the bulk request. The first hash and the wanted partitions follow in `postcard`'s encoding.
 const LIST_RETAINED: u8 = 44;

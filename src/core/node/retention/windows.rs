@@ -1,10 +1,10 @@
 //! For each member that is absent or has just returned, the version times that it may have without a receipt.
 
-use crate::ids::MemberId;
-use crate::sorted::CompactSort;
-use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
+use violet_base::ids::MemberId;
+use violet_base::sorted::CompactSort;
+use violet_base::time::{Duration, Instant};
 
 /// The most open windows. Opening another closes the one that was least recently opened or widened.
 const WINDOWS_MAX: usize = 256;

@@ -3,8 +3,8 @@
 //! The controller samples the counters when it checks its warnings, about once a second. Invariant: this only reports, and no
 //! admission decision depends on it.
 
-use crate::metrics::Metric;
-use crate::time::{Duration, Instant};
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
 
 /// Shedding is sustained once this many samples of an episode have shown it. A burst of up to a second spans two.
 const SAMPLES_MIN: u32 = 5;

@@ -11,14 +11,14 @@ use super::TombstoneGc;
 use super::delivery::{FsyncAge, basis_of};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::ids::MemberId;
-use crate::peer::HANDOVERS_SINCE;
-use crate::peer::notice::{Delivery, Notice};
 use crate::replica::reconcile::DEPARTURE_MARGIN;
-use crate::sorted::VecMap;
-use crate::storage::Tombstone;
-use crate::time::{Duration, Instant};
 use std::ops::Range;
+use violet_base::ids::MemberId;
+use violet_base::peer::HANDOVERS_SINCE;
+use violet_base::peer::notice::{Delivery, Notice};
+use violet_base::sorted::VecMap;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Tombstone;
 
 /// The pause between rounds for each member, normally and while memory is short.
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(120);

@@ -6,10 +6,10 @@
 use super::TombstoneGc;
 use crate::cluster::Turn;
 use crate::cluster::link::Link;
-use crate::log::Log;
-use crate::peer::PartitionSet;
-use crate::peer::notice::{Delivery, Notice};
-use crate::time::{Duration, Instant};
+use violet_base::peer::PartitionSet;
+use violet_base::peer::notice::{Delivery, Notice};
+use violet_base::time::{Duration, Instant};
+use violet_store::log::Log;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A write group has completed or split within this time.

@@ -3,9 +3,9 @@
 //! Invariant: after their first round, all suspicious nodes together send one query per [`TIME_PER_QUERY`]. Otherwise
 //! an overload, which makes every node suspicious, would add quadratic traffic.
 
-use crate::ids::MemberId;
-use crate::sorted::VecSet;
-use crate::time::{Duration, Instant};
+use violet_base::ids::MemberId;
+use violet_base::sorted::VecSet;
+use violet_base::time::{Duration, Instant};
 
 const TIME_PER_QUERY: Duration = Duration::from_millis(4);
 

@@ -1,9 +1,9 @@
 //! The disk threads of a node: that of its log and, with `backups`, the two lanes of its segment files.
 
 use super::meter::{Meter, Sample};
-use crate::ids::RequestKey;
-use crate::log::{Entry, Log};
-use crate::time::Duration;
+use violet_base::ids::RequestKey;
+use violet_base::time::Duration;
+use violet_store::log::{Entry, Log};
 
 /// A meter for each thread.
 #[derive(Debug, Default)]

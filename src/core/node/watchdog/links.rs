@@ -3,10 +3,10 @@
 //! Invariant: given the same reports, exactly one end of a link takes the blame.
 
 use crate::cluster::{Member, Turn};
-use crate::ids::{Generation, MemberId};
-use crate::sorted::{VecMap, VecSet};
-use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::time::{Duration, Instant};
 
 /// The whole bulk request of a probe. Its response is empty.
 pub(in crate::node) const PROBE: &[u8] = &[60];

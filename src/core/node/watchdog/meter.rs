@@ -2,7 +2,7 @@
 //!
 //! Invariant: a wait counts only between two samples that both saw work pending, so latency is never overestimated.
 
-use crate::time::Duration;
+use violet_base::time::Duration;
 
 /// An fsync of more than this many bytes measures bandwidth, so it does not count as slow.
 const SMALL_BYTES_MAX: u64 = 256 << 10;

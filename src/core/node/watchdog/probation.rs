@@ -1,7 +1,7 @@
 //! Flap damping: an impairment outlasts its symptom, for twice as long after each relapse.
 
-use crate::peer::progress::Impairment;
-use crate::time::{Duration, Instant};
+use violet_base::peer::progress::Impairment;
+use violet_base::time::{Duration, Instant};
 
 /// The first probation, and the longest.
 const PROBATION_MIN: Duration = Duration::from_secs(3);

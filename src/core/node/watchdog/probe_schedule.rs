@@ -6,9 +6,9 @@
 
 use super::{State, Watchdog};
 use crate::cluster::Turn;
-use crate::ids::{Generation, MemberId};
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::time::{Duration, Instant};
 
 const IDLE_PROBE_EVERY: Duration = Duration::from_secs(11);
 /// If the successor does not answer, up to this many members are probed, which shows whose port is blocked.

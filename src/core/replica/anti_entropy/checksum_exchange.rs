@@ -1,7 +1,7 @@
 //! Advances the [receipts](crate::replica::receipts) for the other replicas' copies.
 //!
 //! Equal digests or a complete pull give the first receipt, and fix the difference between the two
-//! [running checksums](crate::storage::running_checksum). From then on one sum over all shared partitions proves each further
+//! [running checksums](violet_store::storage::running_checksum). From then on one sum over all shared partitions proves each further
 //! checkpoint, also under steady writes. If it differs, the partitions are compared one by one, and those that still differ
 //! are pulled.
 //!
@@ -12,13 +12,13 @@ use super::pulling::{IN_FLIGHT_MAX, usable_index};
 use super::{AntiEntropy, Item, Local, Partner, State};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::ids::MemberId;
-use crate::peer::notice::Notice;
-use crate::peer::{Message, PartitionSet, RECEIPTS_SINCE};
 use crate::replica::receipts::{CopyId, Match, Purpose, ReceiptReport};
-use crate::sorted::VecSet;
-use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
+use violet_base::ids::MemberId;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{Message, PartitionSet, RECEIPTS_SINCE};
+use violet_base::sorted::VecSet;
+use violet_store::storage::running_checksum::Checkpoint;
 
 /// The interval between checksum rounds with a member is one checkpoint per this many members, and at least one.
 const MEMBERS_PER_CHECKPOINT: u32 = 10;

@@ -3,9 +3,9 @@
 use super::{AntiEntropy, COMPARE_TIME, Local, Partner, State};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::peer::Roots;
-use crate::sorted::{CompactSort, VecSet};
-use crate::time::{Duration, Instant};
+use violet_base::peer::Roots;
+use violet_base::sorted::{CompactSort, VecSet};
+use violet_base::time::{Duration, Instant};
 
 impl AntiEntropy {
     /// Compares a partition with its other replicas at the next tick.

@@ -7,12 +7,12 @@ use super::pulling::IN_FLIGHT_MAX;
 use super::summary::summary_in;
 use super::{AntiEntropy, COMPARE_EVERY, COMPARE_TIME, Local, Since, State};
 use crate::cluster::Turn;
-use crate::metrics::Metric;
-use crate::peer::{Message, NOTICES_SINCE, Roots};
 use crate::replica::completeness::group_by_origin;
 use crate::replica::handoff_acks::HandoffAck;
-use crate::time::Duration;
-use crate::time::Instant;
+use violet_base::metrics::Metric;
+use violet_base::peer::{Message, NOTICES_SINCE, Roots};
+use violet_base::time::Duration;
+use violet_base::time::Instant;
 
 impl AntiEntropy {
     /// Answers a peer's digests with the local ones, and schedules pulls where they differ.

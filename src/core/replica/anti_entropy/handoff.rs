@@ -8,9 +8,9 @@
 
 use super::{Local, State, status_of};
 use crate::cluster::Turn;
-use crate::metrics::Metric;
-use crate::sorted::VecSet;
-use crate::time::{Duration, Instant};
+use violet_base::metrics::Metric;
+use violet_base::sorted::VecSet;
+use violet_base::time::{Duration, Instant};
 
 /// The watermark trails the comparison by this much, to allow for clock skew.
 const AGREE_MARGIN: Duration = Duration::from_secs(5);

@@ -3,10 +3,10 @@
 use super::pulling::Running;
 use super::scanning::Scanning;
 use crate::cluster::Turn;
-use crate::ids::{Generation, MemberId};
-use crate::sorted::{VecMap, VecSet};
-use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::time::{Duration, Instant};
 
 /// The comparisons with one member.
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@
 use super::pulling::IN_FLIGHT_MAX;
 use super::{Local, Partner, State};
 use crate::cluster::Turn;
-use crate::peer::scan::Coverage;
 use crate::replica::proofs::Proof;
-use crate::time::Instant;
+use violet_base::peer::scan::Coverage;
+use violet_base::time::Instant;
 
 impl Partner {
     /// Records that the peer is unreachable or has restarted, and withdraws the proofs that rest on it. It may have

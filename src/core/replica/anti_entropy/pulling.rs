@@ -10,17 +10,17 @@
 use super::{AntiEntropy, Item, Local, Partner, State};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::ids::{Generation, MemberId};
-use crate::metrics::Metric;
-use crate::peer::bulk::FRAME_BYTES_MAX;
-use crate::peer::notice::Notice;
-use crate::peer::{Message, NOTICES_SINCE, PartitionSet, RECEIPTS_SINCE, RECENT_CHANGES_SINCE, Roots};
 use crate::replica::parallel::{Job, LONG_PAGE_BYTES};
 use crate::replica::proofs::Proof;
 use crate::replica::transfer::{Outcome, Pull, Step};
-use crate::sorted::{CompactSort, VecSet};
-use crate::storage::Usage;
-use crate::time::{Duration, Instant};
+use violet_base::ids::{Generation, MemberId};
+use violet_base::metrics::Metric;
+use violet_base::peer::bulk::FRAME_BYTES_MAX;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{Message, NOTICES_SINCE, PartitionSet, RECEIPTS_SINCE, RECENT_CHANGES_SINCE, Roots};
+use violet_base::sorted::{CompactSort, VecSet};
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Usage;
 
 /// How often records that did not fit are tried again.
 const RETRY_EVERY: Duration = Duration::from_secs(10);

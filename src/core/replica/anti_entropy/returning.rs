@@ -5,7 +5,7 @@
 use super::{AntiEntropy, Local, Partner, State, status_of};
 use crate::cluster::Turn;
 use crate::replica::state::FullySynced;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// A member that reports this many hints delays pulls for [`HINTS_EXPECTED_FOR`], since they would copy the same records.
 const MANY_HINTS: u64 = 1_024;

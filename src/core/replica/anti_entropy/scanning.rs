@@ -5,14 +5,14 @@
 use super::pulling::usable_index;
 use super::{AntiEntropy, Local, Partner, State};
 use crate::cluster::Turn;
-use crate::ids::{Form, MemberId, RequestKey};
-use crate::metrics::Metric;
-use crate::peer::transfer::{self, Copied};
-use crate::peer::{LOG_SCANS_SINCE, PartitionSet, RECEIPTS_SINCE, Write, WriteOutcome};
 use crate::replica::log_scan::{LogScan, RESUME_EVERY};
 use crate::replica::receipts::{Purpose, ReceiptReport, Wrapped};
-use crate::sorted::VecSet;
-use crate::time::{Duration, Instant};
+use violet_base::ids::{Form, MemberId, RequestKey};
+use violet_base::metrics::Metric;
+use violet_base::peer::transfer::{self, Copied};
+use violet_base::peer::{LOG_SCANS_SINCE, PartitionSet, RECEIPTS_SINCE, Write, WriteOutcome};
+use violet_base::sorted::VecSet;
+use violet_base::time::{Duration, Instant};
 
 /// A scan without a response for this long is left to other sources.
 const STALLED_AFTER: Duration = Duration::from_secs(3);

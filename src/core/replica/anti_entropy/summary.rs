@@ -6,9 +6,9 @@
 use super::partner::partner_of;
 use super::{AntiEntropy, COMPARE_EVERY, COMPARE_TIME, Local, Partner, Since};
 use crate::cluster::Turn;
-use crate::metrics::Metric;
-use crate::peer::{FLOW_CONTROL_SINCE, Roots};
-use crate::time::{Duration, Instant};
+use violet_base::metrics::Metric;
+use violet_base::peer::{FLOW_CONTROL_SINCE, Roots};
+use violet_base::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const ALL_PARTITIONS: u16 = u16::MAX;

@@ -7,7 +7,7 @@
 use super::{Item, Local, State, status_of};
 use crate::cluster::Turn;
 use crate::replica::state::sync_guard::Source;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The longest wait for all members to adopt the layout.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(10);

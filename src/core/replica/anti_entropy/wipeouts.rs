@@ -6,9 +6,9 @@
 
 use super::AntiEntropy;
 use crate::cluster::ClusterView;
-use crate::ids::MemberId;
-use crate::storage::digest::ALL_LEAVES;
-use crate::storage::{Cursor, Scan};
+use violet_base::ids::MemberId;
+use violet_store::storage::digest::ALL_LEAVES;
+use violet_store::storage::{Cursor, Scan};
 
 /// Wipeouts within this many nanoseconds of each other count as one wipeout of the cluster.
 const TOGETHER_NANOS: u64 = 10_000_000_000;

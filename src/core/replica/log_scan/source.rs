@@ -4,12 +4,12 @@
 
 use super::{Cursor, LOG_SCAN, Plan, Progress, Request, encode};
 use crate::cluster::ClusterView;
-use crate::log::{Entry, Log, PinnedReader, ReadSlot};
-use crate::peer::PartitionSet;
-use crate::peer::bulk::LARGE_FRAME_BYTES_MAX;
-use crate::peer::transfer::{Answer, Copied};
 use crate::replica::Replica;
 use crate::replica::receipts::REPORT_BYTES_MAX;
+use violet_base::peer::PartitionSet;
+use violet_base::peer::bulk::LARGE_FRAME_BYTES_MAX;
+use violet_base::peer::transfer::{Answer, Copied};
+use violet_store::log::{Entry, Log, PinnedReader, ReadSlot};
 
 /// A page takes no further batch once its records reach this fraction (1/n) of a segment.
 const PAGE_SHARE: usize = 16;

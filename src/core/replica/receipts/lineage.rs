@@ -7,8 +7,8 @@
 //! Invariant: [`Lineage::covered_by`] may return too early a checkpoint, but never too late a one.
 
 use super::CopyId;
-use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
+use violet_store::storage::running_checksum::Checkpoint;
 
 /// The most [`LateValues`] bounds per ancestor. Further ones are merged into wider bounds.
 const BOUNDS_MAX: usize = 4;

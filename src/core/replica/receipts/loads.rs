@@ -8,10 +8,10 @@
 
 use super::report::encode;
 use super::{ReceiptReport, ReceiptState, Receipts};
-use crate::log::Entry;
-use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
-use violet_client::Key;
+use violet_store::log::Entry;
+use violet_store::storage::running_checksum::Checkpoint;
+use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Starts the log entry like an [annex](super::annex_of) of another kind, which release 0.4.0 ignores.

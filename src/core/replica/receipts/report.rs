@@ -7,10 +7,10 @@ use super::lineage::Lineage;
 use super::loads::Loads;
 use super::table::Table;
 use super::{CopyId, ReceiptState, Receipts};
-use crate::peer::PartitionSet;
-use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use violet_base::peer::PartitionSet;
+use violet_store::storage::running_checksum::Checkpoint;
 
 /// The first byte of a [`Wrapped`] request.
 const WRAPPED: u8 = 41;
@@ -221,8 +221,8 @@ pub(super) fn encode(value: &impl Serialize, out: Vec<u8>) -> Vec<u8> {
 
 /// Encodes ascending partitions as a bitmap.
 mod as_set {
-    use crate::peer::PartitionSet;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use violet_base::peer::PartitionSet;
 
     pub(super) fn serialize<S: Serializer>(partitions: &[u16], serializer: S) -> Result<S::Ok, S::Error> {
         partitions.iter().copied().collect::<PartitionSet>().serialize(serializer)

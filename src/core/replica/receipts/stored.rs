@@ -8,12 +8,12 @@ use super::loads::Loads;
 use super::report::encode;
 use super::table::{Receipt, Table};
 use super::{CopyId, ReceiptState, Receipts};
-use crate::log::Entry;
-use crate::peer::PartitionSet;
-use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use violet_base::peer::PartitionSet;
+use violet_store::log::Entry;
+use violet_store::storage::running_checksum::Checkpoint;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The most lineages in one note, which keeps a log entry far below its size limit.

@@ -4,10 +4,10 @@
 //! partitions. Invariant: a partition is in at most one row of each copy.
 
 use super::CopyId;
-use crate::peer::PartitionSet;
-use crate::sorted::{CompactSort, VecMap, VecSet};
-use crate::storage::running_checksum::Checkpoint;
 use serde::{Deserialize, Serialize};
+use violet_base::peer::PartitionSet;
+use violet_base::sorted::{CompactSort, VecMap, VecSet};
+use violet_store::storage::running_checksum::Checkpoint;
 
 /// The limits of a table, which must fit into a log entry. Above them the oldest receipts are dropped.
 const ROWS_MAX: usize = 512;

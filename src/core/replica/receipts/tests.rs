@@ -1,11 +1,11 @@
 //! Receipts between replicas that pull from each other.
 
 use super::*;
-use crate::ids::Version;
 use crate::replica::Replica;
 use crate::replica::transfer::{Pull, Step};
 use crate::replica::write::tests::{key, replica_with, set};
 use crate::replica::{listing, reconcile};
+use violet_base::ids::Version;
 
 /// A replica whose keys are all in partition 0.
 pub(in crate::replica) fn replica(seed: u64) -> Replica {
@@ -122,7 +122,7 @@ fn replay_book(replica: &Replica, replayed: &mut ReplayedReceipts) {
         Note::Lineages(state.group_lineages([(0, 0)].into_iter())),
         Note::Closed { closed: state.closed, untracked_until: Checkpoint::ZERO },
     ] {
-        replayed.learn(&crate::log::Entry::Receipts { note: &report::encode(&note, Vec::new()) });
+        replayed.learn(&violet_store::log::Entry::Receipts { note: &report::encode(&note, Vec::new()) });
     }
 }
 
@@ -131,7 +131,7 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
     let [asker, reference] = [1, 2].map(replica);
     store(&asker, 0, 10);
     pull(&reference, &asker, 100);
-    let restart = |before: &Replica, first: Option<crate::log::Entry<'_>>, is_salvaged| {
+    let restart = |before: &Replica, first: Option<violet_store::log::Entry<'_>>, is_salvaged| {
         let mut replayed = ReplayedReceipts::default();
         first.inspect(|entry| replayed.learn(entry));
         replay_book(before, &mut replayed);
@@ -139,7 +139,7 @@ fn a_replay_keeps_late_values_that_a_later_note_has_missed_and_a_salvage_voids_r
         after.receipts.restore_receipts(replayed, (0, 3, 1), is_salvaged, after.purged_until());
         after
     };
-    let late = crate::log::Entry::LateValue { partition: 0, closed: 100, after: 40 };
+    let late = violet_store::log::Entry::LateValue { partition: 0, closed: 100, after: 40 };
     assert_eq!(
         [None, Some(late)].map(|it| covered(&restart(&asker, it, false), &reference)),
         [Some(100), Some(40)]
@@ -155,7 +155,7 @@ fn a_salvaged_copy_of_a_log_is_no_reference_and_still_prunes_by_receipt() {
     let salvage = |before: &Replica| {
         let (mut replayed, after) = (ReplayedReceipts::default(), replica(3));
         replay_book(before, &mut replayed);
-        replayed.learn(&crate::log::Entry::Receipts { note: &salvage_note() });
+        replayed.learn(&violet_store::log::Entry::Receipts { note: &salvage_note() });
         after.receipts.restore_receipts(replayed, (0, 3, 1), false, after.purged_until());
         assert_eq!(after.receipts.state().unwrap().untracked_until, Checkpoint::ZERO);
         after
@@ -212,7 +212,7 @@ fn a_replay_that_drops_items_by_its_own_clock_is_no_reference() {
         let replica = replica(1);
         assert!(set(&replica, 0, (2, 0), 1) && set(&replica, 1, (2, 1), 1));
         if drops {
-            replica.drop_replayed_expired(crate::time::Instant::FAR);
+            replica.drop_replayed_expired(violet_base::time::Instant::FAR);
         }
         replica.receipts.restore_receipts(
             ReplayedReceipts::default(),

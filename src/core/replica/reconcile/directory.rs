@@ -10,15 +10,15 @@ use super::salvage::Salvage;
 use super::{DEPARTURE_MARGIN, Local, OTHERS_BEGIN_WITHIN, Reconciler, able_to_list};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::events::Level;
-use crate::ids::MemberId;
-use crate::peer::notice::{GcHistory, Notice};
-use crate::peer::{NOTICES_SINCE, PartitionSet};
 use crate::replica::completeness::REPAIRED_WITHIN;
 use crate::replica::state::SyncReason;
 use crate::replica::unreplicated::{Period, Unreplicated};
-use crate::sorted::{VecMap, VecSet};
-use crate::time::Instant;
+use violet_base::events::Level;
+use violet_base::ids::MemberId;
+use violet_base::peer::notice::{GcHistory, Notice};
+use violet_base::peer::{NOTICES_SINCE, PartitionSet};
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::time::Instant;
 
 /// What the log said when this process started. Times are cluster time.
 #[derive(Clone, Debug, Default)]

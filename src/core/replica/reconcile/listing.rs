@@ -2,14 +2,14 @@
 //!
 //! Invariant: a [`Listing`] is made only here, and only of a partition that one copy has listed to its end.
 
-use crate::peer::transfer::{self, Listed, Request};
 use crate::replica::receipts::{Purpose, ReceiptReport, Wrapped};
 use crate::replica::{Replica, listing};
-use crate::storage::digest::{ALL_LEAVES, LEAVES, leaf_of};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use violet_client::Key;
-use violet_client::members::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest};
+use violet_base::peer::transfer::{self, Listed, Request};
+use violet_store::storage::digest::{ALL_LEAVES, LEAVES, leaf_of};
+use violet_wire::Key;
+use violet_wire::bulk::paging::{LEGACY_LEAF_KEYS_MAX, Page, PageRequest};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The first byte of the bulk request. The latest acceptable origin and a [`PageRequest`] follow.

@@ -12,17 +12,19 @@ use super::uncovered::Uncovered;
 use super::{DEPARTURE_MARGIN, Local, able_to_list};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::events::Level;
-use crate::ids::{Generation, MemberId};
-use crate::metrics::Metric;
 use crate::outbox::Outbox;
-use crate::peer::progress::Impairment;
-use crate::peer::transfer::Listed;
-use crate::peer::{NOTICES_SINCE, PRUNING_SINCE, PartitionSet, RECEIPTS_SINCE, RETAINED_TOMBSTONES_SINCE};
 use crate::replica::unreplicated::Period;
-use crate::storage::digest::ALL_LEAVES;
-use crate::storage::{Cursor, Meta, Scan};
-use crate::time::Instant;
+use violet_base::events::Level;
+use violet_base::ids::{Generation, MemberId};
+use violet_base::metrics::Metric;
+use violet_base::peer::progress::Impairment;
+use violet_base::peer::transfer::Listed;
+use violet_base::peer::{
+    NOTICES_SINCE, PRUNING_SINCE, PartitionSet, RECEIPTS_SINCE, RETAINED_TOMBSTONES_SINCE,
+};
+use violet_base::time::Instant;
+use violet_store::storage::digest::ALL_LEAVES;
+use violet_store::storage::{Cursor, Meta, Scan};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Sets the tickets apart from those of anti-entropy, which count from 1.

@@ -6,9 +6,9 @@
 use super::Reconciler;
 use super::prune::{Assumed, Prune};
 use crate::cluster::Turn;
-use crate::ids::MemberId;
-use crate::peer::PartitionSet;
-use crate::sorted::VecMap;
+use violet_base::ids::MemberId;
+use violet_base::peer::PartitionSet;
+use violet_base::sorted::VecMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Reported {
@@ -18,7 +18,7 @@ pub(super) struct Reported {
 }
 
 impl Reconciler {
-    /// Handles a [`Notice::Outdated`](crate::peer::notice::Notice::Outdated).
+    /// Handles a [`Notice::Outdated`](violet_base::peer::notice::Notice::Outdated).
     pub fn on_outdated(&self, from: MemberId, partitions: &PartitionSet) {
         self.state.lock().reported.waiting.entry(from).or_default().add_all(partitions);
     }

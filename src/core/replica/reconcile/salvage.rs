@@ -14,13 +14,13 @@ use super::directory::DirectoryCheck;
 use super::{Local, Reconciler};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Topic;
-use crate::events::Level;
-use crate::ids::MemberId;
-use crate::peer::notice::{Copies, CopiesQuery, GcHistory, Notice};
-use crate::peer::{PRUNING_SINCE, PartitionSet};
-use crate::sorted::VecMap;
-use crate::time::{Duration, Instant};
 use std::ops::Range;
+use violet_base::events::Level;
+use violet_base::ids::MemberId;
+use violet_base::peer::notice::{Copies, CopiesQuery, GcHistory, Notice};
+use violet_base::peer::{PRUNING_SINCE, PartitionSet};
+use violet_base::sorted::VecMap;
+use violet_base::time::{Duration, Instant};
 
 /// When a wait for good copies is logged first, and how often after that.
 const WARN_AFTER: Duration = Duration::from_secs(5);

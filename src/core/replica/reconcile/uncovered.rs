@@ -1,15 +1,15 @@
 //! Asks a reference node about the local values that its listing lacks and that no receipt covers.
 //!
 //! Invariant: such a value is dropped only if the reference node has a newer record of its key, or has
-//! [retained](crate::storage::retained) a newer tombstone that was collected after the value arrived here.
+//! [retained](violet_store::storage::retained) a newer tombstone that was collected after the value arrived here.
 
 use super::Local;
-use crate::ids::Version;
 use crate::replica::Replica;
-use crate::storage::retained::Collected;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_store::storage::retained::Collected;
+use violet_wire::Key;
 
 /// The first byte of the bulk request. The keys follow in `postcard`'s encoding.
 const LOOK_UP: u8 = 43;

@@ -3,9 +3,9 @@
 //! Invariant: only answers to the current round count, so the hints of every write before the fence are covered.
 
 use super::Completions;
-use crate::ids::MemberId;
-use crate::sorted::{VecMap, VecSet};
-use crate::time::Instant;
+use violet_base::ids::MemberId;
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::time::Instant;
 
 /// A member is abandoned after this many unanswered polls. A timeout would blame it for this node's own slowness.
 pub(super) const POLLS_MAX: u32 = 10;

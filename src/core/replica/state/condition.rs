@@ -1,6 +1,6 @@
 //! The part of the replica state that all partitions of a node share, and its transition function.
 
-use crate::peer::MemberStatus;
+use violet_base::peer::MemberStatus;
 
 /// Why a copy may lack acknowledged writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,8 +16,8 @@
 
 use super::timeouts::RETRY_BYPASS_DIVISOR;
 use super::{ReplicaStates, SyncReason};
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_base::time::{Duration, Instant};
 
 /// Workers share their heartbeat, so they write it only once in this many nanoseconds.
 const WORKER_PRECISION: u64 = 1_000_000;

@@ -1,16 +1,16 @@
 //! The rules by which a replica's state allows a read, a write's coordination, or skipping a late holder.
 
 use super::{Network, ReplicaStates, SyncReason};
-use crate::clock::HybridClock;
 use crate::cluster::link::Link;
 use crate::cluster::{ClusterView, Member, Turn};
-use crate::ids::MemberId;
-use crate::peer::NOTICES_SINCE;
-use crate::peer::scan::Coverage;
 use crate::replica::Replica;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::clock::HybridClock;
+use violet_base::ids::MemberId;
+use violet_base::peer::NOTICES_SINCE;
+use violet_base::peer::scan::Coverage;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Key;
 
 /// A member that has been unreachable for longer no longer lifts the tombstone budget.
 const PARTITION_ASSUMED_FOR: Duration = Duration::from_secs(3_600);

@@ -4,9 +4,9 @@
 
 use super::{ReplicaState, Rules};
 use crate::cluster::ClusterView;
-use crate::ids::MemberId;
-use crate::peer::scan::Coverage;
 use crate::replica::proofs::Proof;
+use violet_base::ids::MemberId;
+use violet_base::peer::scan::Coverage;
 
 /// What this node knows about its copy of one partition.
 #[derive(Clone, Copy, Debug)]

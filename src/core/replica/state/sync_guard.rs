@@ -2,8 +2,8 @@
 
 use super::Rules;
 use crate::cluster::Turn;
-use crate::peer::progress::Impairment;
-use crate::time::Instant;
+use violet_base::peer::progress::Impairment;
+use violet_base::time::Instant;
 
 /// What anti-entropy knows of another replica's copy.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,7 +3,7 @@
 use super::catch_up::POLLS_MAX;
 use super::sync_guard::Synced;
 use super::*;
-use crate::sorted::VecSet;
+use violet_base::sorted::VecSet;
 
 const A: MemberId = MemberId(1);
 const B: MemberId = MemberId(2);

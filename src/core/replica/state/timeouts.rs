@@ -5,7 +5,7 @@
 //!
 //! `suspect-after-ms` is raised to at least 175 ms, and `fence-after-ms` is capped at 6/7 of the peers' lowest value.
 
-use crate::time::Duration;
+use violet_base::time::Duration;
 
 /// A client's retry bypasses a coordinator that has been silent for `suspect_after` divided by this.
 pub const RETRY_BYPASS_DIVISOR: u32 = 3;

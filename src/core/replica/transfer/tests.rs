@@ -1,14 +1,14 @@
 //! Transfers between two replicas, above the size of a response and of the receiver's memory.
 
 use super::*;
-use crate::ids::{Form, Version};
-use crate::peer::bulk::FRAME_BYTES_MAX;
-use crate::peer::transfer::Answer;
 use crate::replica::journal::Journal;
 use crate::replica::{hint::Hints, listing, witness::Witnesses};
-use crate::storage::{Budget, chunks::Chunks, ram::Ram};
 use std::sync::Arc;
-use violet_client::Value;
+use violet_base::ids::{Form, Version};
+use violet_base::peer::bulk::FRAME_BYTES_MAX;
+use violet_base::peer::transfer::Answer;
+use violet_store::storage::{Budget, chunks::Chunks, ram::Ram};
+use violet_wire::Value;
 
 const PAYLOAD_BYTES: usize = 32 + 30;
 
@@ -100,7 +100,7 @@ fn a_listing_that_an_old_release_truncated_is_not_trusted() {
 
 #[test]
 fn a_request_for_too_many_digests_is_rejected() {
-    use violet_client::members::paging::SUMMARIES_MAX;
+    use violet_wire::bulk::paging::SUMMARIES_MAX;
     let source = replica(8, 1);
     assert!(respond(&source, &Summary::request(&[0; SUMMARIES_MAX])).unwrap().len() <= FRAME_BYTES_MAX);
     assert_eq!(respond(&source, &Summary::request(&[0; SUMMARIES_MAX + 1])), None);
@@ -108,7 +108,7 @@ fn a_request_for_too_many_digests_is_rejected() {
 
 #[test]
 fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
-    use crate::storage::siblings::{CausalContext, Siblings};
+    use violet_store::storage::siblings::{CausalContext, Siblings};
     let (source, target, key) = (replica(8, 0), replica(4, 0), Key::parse(b"set").unwrap());
     let write = |replica: &Replica, key, time, bytes: &[u8], is_structured| {
         let (version, value) = (Version { time, writer: 1 }, Some(Value { bytes, version: 0 }));

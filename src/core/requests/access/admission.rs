@@ -3,10 +3,10 @@
 //! Each entry point proves a [`Credential`] in its own way. Invariant: only [`Admission::admit`] makes a [`Permission`] that allows
 //! anything, and the protocols run only [`Permitted`] operations.
 
-use crate::config::{Config, Networks};
 use crate::requests::op::Op;
 use std::net::IpAddr;
-use violet_client::Refusal;
+use violet_base::config::{Config, Networks};
+use violet_wire::Refusal;
 
 /// What a client has proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 //!
 //! Invariant: a flood of one kind cannot suppress the lines of another.
 
-use crate::events::Level;
 use crate::outbox::Outbox;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use violet_client::Refusal;
+use violet_base::events::Level;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Refusal;
 
 /// Lines per kind that may be logged at once.
 const BURST: u32 = 10;
@@ -35,7 +35,7 @@ struct Bucket {
 
 /// The buckets by event name and command. A leaf lock.
 #[derive(Debug, Default)]
-pub(super) struct Audit(Mutex<crate::sorted::VecMap<(&'static str, Option<&'static str>), Bucket>>);
+pub(super) struct Audit(Mutex<violet_base::sorted::VecMap<(&'static str, Option<&'static str>), Bucket>>);
 
 impl Audit {
     pub(super) fn log(&self, now: Instant, incident: Incident, source: SocketAddr, outbox: &mut Outbox) {
@@ -86,7 +86,7 @@ impl Audit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::Metrics;
+    use violet_base::metrics::Metrics;
 
     #[test]
     fn excess_lines_are_counted_and_do_not_hide_other_kinds() {

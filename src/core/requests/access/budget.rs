@@ -6,11 +6,11 @@
 //! Invariant: a lost table entry can only suppress a reply.
 
 use crate::outbox::AMPLIFICATION_MAX;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use violet_client::wire::protobuf::Envelope;
-use violet_client::{Format, MessageId};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_wire::protobuf::Envelope;
+use violet_wire::{Format, MessageId};
 
 /// The lifetime of a table entry, which is longer than a request can be in progress.
 const VALID_FOR: Duration = Duration::from_secs(10);

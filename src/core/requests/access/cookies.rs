@@ -2,13 +2,13 @@
 //!
 //! Invariant: only this process can issue a valid cookie, and no two have the same time.
 
-use crate::time::{Duration, Instant};
 use constant_time_eq::constant_time_eq;
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::wire::access::Cookie;
+use violet_base::time::{Duration, Instant};
+use violet_wire::access::Cookie;
 
 /// How long a cookie is accepted: twice the time for which clients use one.
 const COOKIE_VALID_FOR: Duration = Duration::from_secs(120);

@@ -4,10 +4,10 @@
 //!
 //! Invariant: memory is bounded, and a datagram that this node did not send is never reported.
 
-use crate::ids::RequestKey;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, VecDeque};
+use violet_base::ids::RequestKey;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// How long a sent reply is recognised, which is far above any RTT. Some clients reuse IDs, so a later request with the
 /// same bytes is executed.

@@ -1,4 +1,4 @@
-//! The node's side of [client encryption](violet_client::wire::encryption): sessions, requests and replies.
+//! The node's side of [client encryption](violet_wire::encryption): sessions, requests and replies.
 //!
 //! The reply to an encrypted request goes to [`ReplyTo::Encrypted`], which names the session. Other members cannot resolve that
 //! name, so they return the reply to the front end.
@@ -8,16 +8,16 @@
 use super::audit::Incident;
 use super::replay::{Freshness, id_of};
 use super::{AcceptedKey, Access, Trust};
-use crate::ids::OwnAddress;
-use crate::metrics::Metric;
 use crate::outbox::{Datagram, Outbox, Plaintext};
 use crate::requests::op::ReplyTo;
-use crate::time::Instant;
 use std::net::SocketAddr;
-use violet_client::Refusal;
-use violet_client::wire::access::RefusalReply;
-use violet_client::wire::cipher::Cipher;
-use violet_client::wire::encryption::{EncryptedRequest, Prefix, encrypt_reply};
+use violet_base::ids::OwnAddress;
+use violet_base::metrics::Metric;
+use violet_base::time::Instant;
+use violet_wire::Refusal;
+use violet_wire::access::RefusalReply;
+use violet_wire::cipher::Cipher;
+use violet_wire::encryption::{EncryptedRequest, Prefix, encrypt_reply};
 
 /// One client's keys under one cookie. The ciphers are rebuilt for each datagram, so a session takes only a sixth of
 /// the memory.

@@ -3,8 +3,8 @@
 use super::Credential;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::AccessKey;
-use violet_client::wire::encryption::KeyKind;
+use violet_wire::AccessKey;
+use violet_wire::encryption::KeyKind;
 
 /// The accepted access keys: the current key of each role, and a second during a rotation.
 #[derive(Debug)]

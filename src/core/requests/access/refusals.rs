@@ -4,15 +4,15 @@
 
 use super::audit::Incident;
 use super::{Access, admin_command_name};
-use crate::ids::OwnAddress;
-use crate::metrics::Metric;
 use crate::outbox::{Datagram, Outbox};
 use crate::requests::op::ReplyTo;
-use crate::time::Instant;
 use std::net::SocketAddr;
-use violet_client::wire::access::RefusalReply;
-use violet_client::wire::encryption::{HELLO_COMMAND, Hello, KeyKind};
-use violet_client::{Format, MessageId, Operation, Refusal};
+use violet_base::ids::OwnAddress;
+use violet_base::metrics::Metric;
+use violet_base::time::Instant;
+use violet_wire::access::RefusalReply;
+use violet_wire::encryption::{HELLO_COMMAND, Hello, KeyKind};
+use violet_wire::{Format, MessageId, Operation, Refusal};
 
 impl Access {
     /// Answers the hello of an encrypting client with a cookie, or says why its key cannot be used.

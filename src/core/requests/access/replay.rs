@@ -5,8 +5,8 @@
 //! is therefore never opened twice.
 
 use super::encrypted::Session;
-use crate::sync::Mutex;
-use crate::time::Instant;
+use violet_base::sync::Mutex;
+use violet_base::time::Instant;
 
 const SETS: usize = 256;
 /// Windows per set. A client whose window is evicted needs one RTT for a new cookie.

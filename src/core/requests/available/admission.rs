@@ -4,7 +4,7 @@
 
 use crate::cluster::{HolderInfo, Turn};
 use crate::requests::shared::RequestContext;
-use crate::time::Duration;
+use violet_base::time::Duration;
 
 /// A replica that had no memory is not offered new keys for this long.
 const SPACE_PAUSE: Duration = Duration::from_millis(200);

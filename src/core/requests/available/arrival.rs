@@ -2,10 +2,10 @@
 
 use super::reply_cache::RequestId;
 use crate::cluster::link::Demand;
-use crate::ids::{MemberId, RequestKey};
-use crate::peer::FastPath;
 use crate::requests::op::{Op, OwnedOp};
-use crate::time::{Duration, Instant};
+use violet_base::ids::{MemberId, RequestKey};
+use violet_base::peer::FastPath;
+use violet_base::time::{Duration, Instant};
 
 /// Limit on deferred requests: 10 MB at 10 KB each.
 pub(super) const DEFERRED_MAX: usize = 1_024;

@@ -35,8 +35,6 @@ use super::mutation::Mutation;
 use super::reply_cache::{Admission, Cost, ReplyCache, RequestId};
 use super::waiter::Waiter;
 use crate::cluster::Turn;
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
 use crate::replica::state::Candidacy;
 use crate::requests::op::{Change, Client, Op};
 use crate::requests::shared::RequestContext;
@@ -44,12 +42,14 @@ use crate::requests::shared::cold::Waiters;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Pending;
 use crate::requests::shared::progress::Progress;
-use crate::time::{Instant, UsualDuration};
 use completion::CompletionCheck;
 use crossbeam_utils::CachePadded;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use violet_client::{Format, Status};
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_base::time::{Instant, UsualDuration};
+use violet_wire::{Format, Status};
 use write_op::WriteOp;
 
 /// Orders writes.

@@ -6,16 +6,16 @@
 //! Invariant: a result is stored only over the record that it was evaluated against.
 
 use crate::cluster::Turn;
-use crate::ids::{Form, Version};
-use crate::peer::Write;
 use crate::requests::op::{Change, is_conditional};
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::evaluate::{Decision, ItemInputs, evaluate};
 use crate::requests::shared::store::{Decided, Stored, Update, Versioning};
-use crate::storage::siblings::{CausalContext, Dot};
-use crate::storage::{ColdValue, Existing, Meta, Written};
-use violet_client::wire::item::Command;
-use violet_client::{Status, Value};
+use violet_base::ids::{Form, Version};
+use violet_base::peer::Write;
+use violet_store::storage::siblings::{CausalContext, Dot};
+use violet_store::storage::{ColdValue, Existing, Meta, Written};
+use violet_wire::item::Command;
+use violet_wire::{Status, Value};
 
 /// What became of a change.
 #[derive(Clone, Copy, Debug)]

@@ -29,21 +29,21 @@ use super::reply_cache::ReplyCache;
 use super::waiter::Waiter;
 use crate::cluster::Turn;
 use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
-use crate::config::ReplyMode;
-use crate::metrics::Metric;
 use crate::requests::op::{Action, Change, Op};
 use crate::requests::shared::batch::Batch;
 use crate::requests::shared::cold::Waiters;
 use crate::requests::shared::pending::{Disposition, Pending};
 use crate::requests::shared::{RequestContext, placement_queries};
-use crate::time::{Duration, Instant};
 use fast_path::FastWrite;
 use read_group::ReadGroups;
 use siblings::SiblingsRead;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use violet_client::Status;
-use violet_client::wire::item::NOT_ACTIVATED;
+use violet_base::config::ReplyMode;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Status;
+use violet_wire::item::NOT_ACTIVATED;
 
 /// Handles client requests.
 #[derive(Debug)]

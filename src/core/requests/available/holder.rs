@@ -14,18 +14,18 @@ use super::reply_cache::{ReplyCache, RequestId};
 use super::waiter::Waiter;
 use crate::cluster::Turn;
 use crate::cluster::link::HINT_TIME;
-use crate::ids::{MemberId, RequestKey, Token, Version};
-use crate::metrics::Metric;
-use crate::peer::notice::Notice;
-use crate::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
 use crate::replica::handoff_acks::HandoffAck;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::{NotParked, Sender, Waiters};
 use crate::requests::shared::progress::Progress;
-use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::wire::session::SessionId;
+use violet_base::ids::{MemberId, RequestKey, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{Message, NOTICES_SINCE, Write, WriteOutcome};
+use violet_base::time::Instant;
+use violet_wire::session::SessionId;
 
 /// Stores and serves this node's share of the data.
 #[derive(Debug)]

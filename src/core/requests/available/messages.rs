@@ -5,13 +5,13 @@ use super::coordinator::read_before_write::LEGACY_QUERY_BIT;
 use super::front_end::FrontEnd;
 use super::reply_cache::RequestId;
 use crate::cluster::Turn;
-use crate::ids::Form;
-use crate::metrics::Metric;
-use crate::peer::notice::Notice;
-use crate::peer::{Answered, Message, Write};
 use crate::requests::op::ReplyTo;
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::read::Hit;
+use violet_base::ids::Form;
+use violet_base::metrics::Metric;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{Answered, Message, Write};
 
 impl Available {
     #[inline]

@@ -3,10 +3,10 @@
 //! Under `all-live` a [complete](crate::replica::proofs) copy has every acknowledged write. Any other miss needs all holders.
 
 use crate::cluster::Turn;
-use crate::config::{ReadRule, WriteRule};
-use crate::peer::BUNDLES_SINCE;
 use crate::replica::state::ReplicaState;
 use crate::requests::shared::RequestContext;
+use violet_base::config::{ReadRule, WriteRule};
+use violet_base::peer::BUNDLES_SINCE;
 
 impl RequestContext {
     /// Whether a key that this node may read, and has just not found, does not exist.

@@ -5,7 +5,7 @@
 use crate::cluster::{HolderInfo, Turn};
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::op::Change;
-use violet_client::Key;
+use violet_wire::Key;
 
 /// A change to a key, with the key's current holders.
 #[derive(Clone, Copy, Debug)]

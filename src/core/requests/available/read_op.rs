@@ -2,13 +2,13 @@
 //!
 //! Invariant: it never selects a value older than a reported tombstone, and "unknown" never counts as a miss.
 
-use crate::ids::{MemberId, RequestKey, Version};
-use crate::peer::ReadRole;
 use crate::requests::op::Client;
 use crate::requests::shared::InlineVec;
-use crate::time::Instant;
 use smallvec::smallvec;
-use violet_client::Key;
+use violet_base::ids::{MemberId, RequestKey, Version};
+use violet_base::peer::ReadRole;
+use violet_base::time::Instant;
+use violet_wire::Key;
 
 /// A read that waits for replicas.
 #[derive(Clone, Debug)]
@@ -253,7 +253,7 @@ mod tests {
     use crate::requests::op::{ReplyRoute, ReplyTo};
     use AskedState::{Hit, Late, Missed, Not, Unknown, Waiting};
     use expect_test::{Expect, expect};
-    use violet_client::{Format, MessageId};
+    use violet_wire::{Format, MessageId};
 
     fn at(time: u64) -> Version {
         Version { time, writer: 0 }

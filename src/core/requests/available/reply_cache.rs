@@ -27,23 +27,23 @@ mod table;
 mod tests;
 
 use crate::cluster::Turn;
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
 use crate::replica::numbers::Numbers;
 use crate::requests::shared::pacer::Pacer;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::replayed::ReplayedRequests;
-use crate::storage::Budget;
-use crate::sync::{Mutex, MutexGuard};
-use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
 use sessions::{Sessions, Tracked};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use table::{EPOCHS_PER_WINDOW, SLOT_BYTES, Table};
-use violet_client::MessageId;
-use violet_client::wire::session::SessionId;
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_base::sync::{Mutex, MutexGuard};
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Budget;
+use violet_wire::MessageId;
+use violet_wire::session::SessionId;
 
 /// Purging or resizing a shard of this size takes about 2 ms. More shards would cost cache misses while they are small.
 const SHARD_BYTES: usize = 2 * 1024 * 1024;

@@ -5,13 +5,13 @@
 use super::Available;
 use super::coordinator::Coordinator;
 use crate::cluster::{ClusterView, Turn};
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
 use crate::requests::op::{Op, STAGE_REQUESTS, peek_key};
 use crate::requests::shared::PerRequest;
-use crate::storage::Intent;
 use smallvec::SmallVec;
-use violet_client::Key;
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_store::storage::Intent;
+use violet_wire::Key;
 
 /// A request that is about to start.
 #[derive(Clone, Copy)]

@@ -3,11 +3,11 @@
 use super::arrival::WaitingOp;
 use super::read_op::ReadOp;
 use crate::cluster::Turn;
-use crate::ids::Token;
 use crate::requests::op::Op;
 use crate::requests::shared::cold::{NotParked, ParkedFrame, Waiters};
-use crate::storage::ColdValue;
-use crate::time::Duration;
+use violet_base::ids::Token;
+use violet_base::time::Duration;
+use violet_store::storage::ColdValue;
 
 /// What runs again after a read from the disk.
 #[derive(Debug)]

@@ -4,16 +4,17 @@
 
 use super::Requests;
 use crate::cluster::Turn;
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
 use crate::outbox::{Bundling, Datagram};
 use crate::requests::access::Trust;
 use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyTo, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
-use violet_client::wire::batch::pieces::{self, Overflow};
-use violet_client::wire::batch::request_pieces::Piece;
-use violet_client::{Status, wire};
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_wire as wire;
+use violet_wire::Status;
+use violet_wire::batch::pieces::{self, Overflow};
+use violet_wire::batch::request_pieces::Piece;
 
 impl Requests {
     /// Runs a read with a [size-capped ID](pieces::limited_read_id) as a batch of one, so that this node can split its reply.

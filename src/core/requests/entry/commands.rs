@@ -2,15 +2,15 @@
 
 use super::Requests;
 use crate::cluster::Turn;
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::requests::access::{Trust, admin_command_name};
 use crate::requests::op::Client;
 use crate::requests::shared::placement_queries::list_members;
-use violet_client::wire::encryption::{HELLO_COMMAND, Hello};
-use violet_client::wire::scan;
-use violet_client::{Operation, Response, Status};
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_wire::encryption::{HELLO_COMMAND, Hello};
+use violet_wire::scan;
+use violet_wire::{Operation, Response, Status};
 
 /// A request that the node answers outside the request path.
 #[derive(Clone, Copy, Debug)]

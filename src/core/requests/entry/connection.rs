@@ -4,16 +4,16 @@ use super::Requests;
 use crate::cluster::link::Demand;
 use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::cluster::{ClusterView, Turn};
-use crate::config::BatchExecution;
-use crate::metrics::Metric;
 use crate::requests::access::Permission;
 use crate::requests::available::staging::Upcoming;
 use crate::requests::op::{LocalCommand, Op, ReplyTo, metric_of};
 use crate::requests::shared::items::Outcome;
 use crate::requests::shared::queue_delay::TARGET;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
-use violet_client::{Key, MessageId};
+use violet_base::config::BatchExecution;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_wire::{Key, MessageId};
 
 impl Requests {
     /// Executes a command at once, if this node can do that alone. Otherwise it must be submitted.

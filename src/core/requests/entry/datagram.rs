@@ -2,17 +2,17 @@
 
 use super::{NodeRequest, Requests};
 use crate::cluster::Turn;
-use crate::config::ReplyMode;
-use crate::metrics::Metric;
 use crate::outbox::Datagram;
 use crate::requests::access::Trust;
 use crate::requests::op::Op;
 use crate::requests::op::{Action, Decoded, ReplyRoute, ReplyTo, decode};
 use crate::requests::shared::queue_delay::FLOODERS_AGE_MAX;
-use violet_client::wire::batch::{pieces, request_pieces};
-use violet_client::wire::cluster::ClusterTag;
-use violet_client::wire::encryption::EncryptedRequest;
-use violet_client::{Operation, Status};
+use violet_base::config::ReplyMode;
+use violet_base::metrics::Metric;
+use violet_wire::batch::{pieces, request_pieces};
+use violet_wire::cluster::ClusterTag;
+use violet_wire::encryption::EncryptedRequest;
+use violet_wire::{Operation, Status};
 
 const PIECE: Operation<'_> = Operation::Unknown(request_pieces::COMMAND);
 

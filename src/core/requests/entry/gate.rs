@@ -5,9 +5,9 @@ use crate::cluster::Turn;
 use crate::requests::access::{Credential, Permission};
 use crate::requests::op::Op;
 use crate::requests::shared::batch::Batch;
-use crate::time::Instant;
 use std::net::SocketAddr;
-use violet_client::Refusal;
+use violet_base::time::Instant;
+use violet_wire::Refusal;
 
 impl Requests {
     /// Starts up to 64 operations of one client in order. `batch` gathers their replies if they came in one.

@@ -1,14 +1,14 @@
-//! Joins the [pieces](violet_client::wire::batch::request_pieces) of clients' batches, after access control has admitted each.
+//! Joins the [pieces](violet_wire::batch::request_pieces) of clients' batches, after access control has admitted each.
 //!
 //! Invariant: incomplete batches are bounded per host and in total, and count toward `memory-mib`. The oldest is
 //! dropped to make room.
 
-use crate::storage::Budget;
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
-use violet_client::wire::batch::request_pieces::{Piece, Whole};
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Budget;
+use violet_wire::batch::request_pieces::{Piece, Whole};
 
 /// The memory limit for all incomplete batches.
 pub const PIECES_BYTES_MAX: usize = 1 << 20;
@@ -130,7 +130,7 @@ impl<Sender: PartialEq> Pieces<Sender> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use violet_client::wire::batch::Batch;
+    use violet_wire::batch::Batch;
 
     /// Adds some of the three pieces of a 16 KiB batch from a port of a host. Returns whether they complete it.
     fn add(pieces: &mut Pieces<(u8, u8)>, (host, port): (u8, u8), indexes: &[usize]) -> bool {

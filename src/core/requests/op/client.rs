@@ -3,12 +3,12 @@
 //! Frames name a client by its socket address, so the other destinations are encoded in the discard prefix (100::/64,
 //! RFC 6666). Invariant: no request from an address in that prefix is accepted.
 
-use crate::ids::{MemberId, OwnAddress, Token};
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
-use violet_client::wire::batch::{self, REQUESTS_MAX};
-use violet_client::wire::encryption::REPLY_OVERHEAD_BYTES;
-use violet_client::{Format, MessageId};
+use violet_base::ids::{MemberId, OwnAddress, Token};
+use violet_wire::batch::{self, REQUESTS_MAX};
+use violet_wire::encryption::REPLY_OVERHEAD_BYTES;
+use violet_wire::{Format, MessageId};
 
 /// Batch slots are encoded with ports 1 to `REQUESTS_MAX`, and connections and encrypted clients with the next two.
 const CONNECTION_PORT: u16 = REQUESTS_MAX as u16 + 1;

@@ -2,11 +2,11 @@
 
 use super::{Action, Client, Op, ReplyRoute, ReplyShape, ReplyTo, is_extended};
 use crate::cluster::ClusterView;
-use crate::metrics::Metric;
-use violet_client::wire::item::{self, Command};
-use violet_client::wire::protobuf::Envelope;
-use violet_client::wire::{self, Accept, DropReason, KEY_BYTES_MAX, MESSAGE_ID_BYTES, Rejected};
-use violet_client::{Format, Key, MessageId, Operation, Status};
+use violet_base::metrics::Metric;
+use violet_wire::item::{self, Command};
+use violet_wire::protobuf::Envelope;
+use violet_wire::{self as wire, Accept, DropReason, KEY_BYTES_MAX, MESSAGE_ID_BYTES, Rejected};
+use violet_wire::{Format, Key, MessageId, Operation, Status};
 
 /// What a datagram asks for.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl<'a> Op<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use violet_client::{Request, Value};
+    use violet_wire::{Request, Value};
 
     #[test]
     fn a_peek_finds_the_key_in_both_formats_and_survives_truncation() {

@@ -10,8 +10,8 @@
 //! ```
 
 use crate::replica::tokens::ID_MAX;
-use violet_client::Value;
-use violet_client::wire::item::{Command, Expiry, Verb};
+use violet_wire::Value;
+use violet_wire::item::{Command, Expiry, Verb};
 
 const VERB_SHIFT: u32 = 53;
 const FLAGS_SHIFT: u32 = 57;

@@ -3,8 +3,8 @@
 use super::{Action, Client, Op, ReplyTo};
 use crate::cluster::ClusterView;
 use std::ops::Range;
-use violet_client::wire::item::Command;
-use violet_client::{Format, Key, MessageId, Value};
+use violet_wire::item::Command;
+use violet_wire::{Format, Key, MessageId, Value};
 
 /// An [`Op`] that owns its datagram.
 #[derive(Clone, Debug)]
@@ -103,10 +103,10 @@ mod tests {
     use super::*;
     use crate::cluster::layout::{Layout, Layouts};
     use crate::cluster::{Member, MemberState};
-    use crate::ids::MemberId;
-    use violet_client::wire::item::{Expiry, LARGE_VALUE_BYTES_MAX, Verb, key_of};
-    use violet_client::wire::{self, Accept, Context};
-    use violet_client::{Operation, Request};
+    use violet_base::ids::MemberId;
+    use violet_wire::item::{Expiry, LARGE_VALUE_BYTES_MAX, Verb, key_of};
+    use violet_wire::{self as wire, Accept, Context};
+    use violet_wire::{Operation, Request};
 
     const ID: MessageId = MessageId([0xff; 16]);
 

@@ -10,12 +10,12 @@
 use super::cursor::{Cursor, Source, WIDTH_MAX};
 use super::merge::Listings;
 use super::plan::Plan;
-use crate::ids::MemberId;
-use crate::peer::scan::{ListRequest, Part, Stamp};
 use crate::replica::names::NAMES_BYTES_MAX;
-use crate::sorted::VecMap;
 use std::collections::VecDeque;
-use violet_client::wire::item::NAME_BYTES_MAX;
+use violet_base::ids::MemberId;
+use violet_base::peer::scan::{ListRequest, Part, Stamp};
+use violet_base::sorted::VecMap;
+use violet_wire::item::NAME_BYTES_MAX;
 
 /// The limit on the bytes of key names that one scan has buffered or requested ahead.
 const AHEAD_BYTES_MAX: usize = 192 << 10;

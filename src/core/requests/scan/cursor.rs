@@ -12,9 +12,9 @@
 //! partition then starts over. A rehash restarts only that copy; indexes double, so steady writes cannot keep a scan
 //! from ending.
 
-use crate::ids::{MemberId, Token};
-use crate::peer::scan::Stamp;
 use std::ops::Range;
+use violet_base::ids::{MemberId, Token};
+use violet_base::peer::scan::Stamp;
 
 /// The most partitions that one page covers. Their survey takes about as many bytes as a page.
 pub const WIDTH_MAX: u16 = 512;

@@ -7,11 +7,11 @@ use super::Scanner;
 use super::ahead::Ahead;
 use super::plan::Surveys;
 use crate::cluster::Turn;
-use crate::ids::Token;
-use crate::peer::KEPT_SURVEYS_SINCE;
 use crate::requests::shared::pending::Disposition;
-use crate::time::{Duration, Instant};
 use std::ops::Range;
+use violet_base::ids::Token;
+use violet_base::peer::KEPT_SURVEYS_SINCE;
+use violet_base::time::{Duration, Instant};
 
 /// The most surveys that a node caches. Further scans repeat their survey for each page.
 pub const KEPT_SURVEYS_MAX: usize = 16;

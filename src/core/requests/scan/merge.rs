@@ -4,10 +4,10 @@
 
 use super::cursor::{Cursor, Source};
 use super::plan::Plan;
-use crate::ids::MemberId;
-use crate::peer::scan::Part;
 use crate::replica::names::NAMES_BYTES_MAX;
-use crate::sorted::VecMap;
+use violet_base::ids::MemberId;
+use violet_base::peer::scan::Part;
+use violet_base::sorted::VecMap;
 
 pub(super) type Listings = VecMap<MemberId, Vec<Part>>;
 

@@ -5,13 +5,13 @@
 use super::RequestContext;
 use super::commit::Evidence;
 use crate::cluster::Turn;
-use crate::ids::OwnAddress;
-use crate::metrics::Metric;
-use crate::peer::RETIRED_REPLIES_SINCE;
 use crate::replica::state::Join;
 use crate::requests::op::{Client, ReplyTo};
-use violet_client::wire::{self, Format, text_parts};
-use violet_client::{Response, Status, Value};
+use violet_base::ids::OwnAddress;
+use violet_base::metrics::Metric;
+use violet_base::peer::RETIRED_REPLIES_SINCE;
+use violet_wire::{self as wire, Format, text_parts};
+use violet_wire::{Response, Status, Value};
 
 /// The backoff that an overloaded node suggests to a protobuf client.
 const OVERLOAD_WAIT_MS: i32 = 100;

@@ -8,13 +8,13 @@
 //! Invariant: a retry counts only if the attempt before it was to be answered directly. The loss of a proxied reply is no
 //! evidence of NAT. Memory is bounded, and a wrong guess costs only latency.
 
-use crate::ids::RequestKey;
 use crate::requests::op::{Client, ReplyTo};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use violet_base::ids::RequestKey;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// How long a client is answered through the front end before a direct reply is tried again.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn early_retries_count_only_for_libraries() {
         use crate::requests::op::ReplyRoute;
-        use violet_client::wire::{Format, MessageId, session::SessionId};
+        use violet_wire::{Format, MessageId, session::SessionId};
         let session = SessionId { session: 1, sequence: 1, lag: 0 }.encode();
         for (id, is_library) in [(session, true), (MessageId([1; 16]), false)] {
             let (clients, now, from) =

@@ -1,12 +1,12 @@
-//! This node's [cluster tags](violet_client::wire::cluster), which clients put on requests to addresses that they have learned.
+//! This node's [cluster tags](violet_wire::cluster), which clients put on requests to addresses that they have learned.
 //!
 //! Invariant: a tagged request runs only in the cluster that issued its tag, or in one that this cluster has merged into.
 
 use super::RequestContext;
 use crate::cluster::{ClusterView, MemberState};
-use crate::peer::CLUSTER_TAGS_SINCE;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use violet_client::wire::cluster::ClusterTag;
+use violet_base::peer::CLUSTER_TAGS_SINCE;
+use violet_wire::cluster::ClusterTag;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The tags of the current cluster ID and of the one before the last merge; 0 for none.

@@ -8,14 +8,14 @@
 use super::RequestContext;
 use super::pending::{Disposition, Pending};
 use crate::cluster::Turn;
-use crate::ids::{MemberId, Token};
 use crate::outbox::ColdRead;
-use crate::peer::Message;
 use crate::replica::Replica;
-use crate::storage::ColdValue;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::ids::{MemberId, Token};
+use violet_base::peer::Message;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::ColdValue;
+use violet_wire::Key;
 
 /// Limit on operations that wait for the disk.
 pub const WAITERS_MAX: usize = 2_048;

@@ -12,13 +12,14 @@ use super::batch::places_in;
 use super::replies::Replies;
 use super::targets::{GroupTarget, Target, TargetState};
 use crate::cluster::Turn;
-use crate::config::WriteRule;
-use crate::ids::{MemberId, OwnAddress};
-use crate::metrics::Metric;
-use crate::peer::{Message, WriteOutcome};
 use crate::requests::op::{Client, ReplyTo};
-use violet_client::wire::item::CONFLICT;
-use violet_client::{Key, Response, Status, Value, wire};
+use violet_base::config::WriteRule;
+use violet_base::ids::{MemberId, OwnAddress};
+use violet_base::metrics::Metric;
+use violet_base::peer::{Message, WriteOutcome};
+use violet_wire as wire;
+use violet_wire::item::CONFLICT;
+use violet_wire::{Key, Response, Status, Value};
 
 /// Permission to acknowledge one mutation.
 #[derive(Debug)]

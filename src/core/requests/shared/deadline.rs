@@ -1,7 +1,7 @@
 //! A timer that any thread may bring forward.
 
-use crate::time::Instant;
 use std::sync::atomic::{AtomicU64, Ordering};
+use violet_base::time::Instant;
 
 /// The earliest requested time. It starts as due.
 #[derive(Debug, Default)]

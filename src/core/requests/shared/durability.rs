@@ -11,8 +11,8 @@
 use super::RequestContext;
 use super::commit::Evidence;
 use crate::cluster::Turn;
-use crate::peer::{CompletionRecord, Message};
-use violet_client::{Key, Status};
+use violet_base::peer::{CompletionRecord, Message};
+use violet_wire::{Key, Status};
 
 /// Stands for the end of the log when the handler returns.
 const WHOLE_LOG: u64 = u64::MAX;

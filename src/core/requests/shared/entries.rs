@@ -4,8 +4,8 @@ use super::batch::places_in;
 use super::targets::GroupTarget;
 use super::{PerRequest, RequestContext};
 use crate::cluster::Turn;
-use crate::peer::Message;
 use smallvec::SmallVec;
+use violet_base::peer::Message;
 
 /// The first allocation, which holds the entries of a typical operation list.
 const INITIAL_BYTES: usize = 8 * 1024;

@@ -2,17 +2,17 @@
 
 use super::RequestContext;
 use crate::cluster::ClusterView;
-use crate::peer::{ITEMS_SINCE, LEASES_SINCE};
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::expiry::ExpiryTime;
 use crate::replica::numbers::token_of;
 use crate::requests::op::{Client, Extension, ReplyTo};
-use crate::time::Instant;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
-use violet_client::members::item::Item;
-use violet_client::wire::item::{self, Command, Reply, Verb};
-use violet_client::{Key, Status, Value};
+use violet_base::peer::{ITEMS_SINCE, LEASES_SINCE};
+use violet_base::time::Instant;
+use violet_wire::bulk::item::Item;
+use violet_wire::item::{self, Command, Reply, Verb};
+use violet_wire::{Key, Status, Value};
 
 /// The result of an item command.
 #[derive(Clone, Copy, Debug)]

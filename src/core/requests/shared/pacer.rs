@@ -3,8 +3,8 @@
 //! A table that admits entries until it is full then admits none until the first expire. The pacer spreads the same
 //! capacity evenly over their lifetime.
 
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use violet_base::time::{Duration, Instant};
 
 /// A burst may take this fraction (1/n) of a lifetime's entries: about a second's worth by default.
 const BURST_SHARE: u32 = 12;

@@ -3,17 +3,17 @@
 //! Invariant: an operation changes only under its shard's lock ([`Pending::update`]), and the caller sends afterwards.
 //! Concurrent responses are therefore both applied, and a response to a finished operation finds nothing.
 
-use crate::ids::Token;
 use crate::outbox::Outbox;
-use crate::sorted::CompactSort;
-use crate::sync::Mutex;
-use crate::time::Instant;
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use violet_base::atomics::store_if_changed;
+use violet_base::ids::Token;
+use violet_base::sorted::CompactSort;
+use violet_base::sync::Mutex;
+use violet_base::time::Instant;
 
 const SHARDS: usize = 16;
 /// The byte of a token from this bit on may name its shard, counted from 1.
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn the_operations_of_one_worker_share_a_shard() {
         let pending = Pending::<()>::new(16, 1);
-        let outbox = Outbox::new(crate::metrics::Metrics::default().sheet()).of_worker(SHARDS + 3);
+        let outbox = Outbox::new(violet_base::metrics::Metrics::default().sheet()).of_worker(SHARDS + 3);
         let tokens = [(); 2].map(|()| pending.token_for(&outbox));
         assert!(tokens[0] < tokens[1]);
         assert_eq!(tokens.map(shard_of), [3, 3]);

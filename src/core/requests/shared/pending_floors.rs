@@ -3,11 +3,11 @@
 //! A flush erases by version time, and its floor is chosen before it is in force. Meanwhile such a command would carry the old value
 //! over the floor. So it gets a version just below the floor.
 
-use crate::clock::HybridClock;
-use crate::ids::{Token, Version};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
+use violet_base::clock::HybridClock;
+use violet_base::ids::{Token, Version};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// A flush is dropped after this long.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! The state of a mutation, as completion records store it.
 
-use violet_client::Status;
-use violet_client::wire::item::CONFLICT;
+use violet_wire::Status;
+use violet_wire::item::CONFLICT;
 
 pub(crate) const STATE_BITS: u32 = 3;
 pub(crate) const STATE_MASK: u64 = (1 << STATE_BITS) - 1;

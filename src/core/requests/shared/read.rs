@@ -6,14 +6,14 @@ use super::RequestContext;
 use super::evaluate::token_of_version;
 use super::items::encoded;
 use crate::cluster::Turn;
-use crate::ids::{Form, Version};
-use crate::metrics::Metric;
 use crate::requests::op::{Client, ReplyShape};
-use crate::storage::{ColdValue, Record};
-use crate::time::Instant;
-use violet_client::wire::VALUE_BYTES_MAX;
-use violet_client::wire::item::Reply;
-use violet_client::{Key, Response, Status, Value};
+use violet_base::ids::{Form, Version};
+use violet_base::metrics::Metric;
+use violet_base::time::Instant;
+use violet_store::storage::{ColdValue, Record};
+use violet_wire::VALUE_BYTES_MAX;
+use violet_wire::item::Reply;
+use violet_wire::{Key, Response, Status, Value};
 
 /// How much of a record a read needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@
 //! so each takes only 16 bytes, in small blocks that are freed while the cache fills.
 
 use super::progress::{Progress, decode, encode};
-use crate::ids::RequestKey;
-use crate::time::{Duration, Instant};
 use std::collections::VecDeque;
+use violet_base::ids::RequestKey;
+use violet_base::time::{Duration, Instant};
 
 /// One request is restored per this many bytes of the cache's share. The queue thus takes at most 1/16 of the node's
 /// memory, which values never get.

@@ -1,11 +1,11 @@
 //! The settings of the request path, in the units that it uses.
 
-use crate::config::{
+use crate::replica::state::timeouts;
+use violet_base::config::{
     BatchExecution, Config, Consistency, FanOut, ReadRule, ReplyMode, ScanAccess, WriteRule,
 };
-use crate::replica::state::timeouts;
-use crate::time::Duration;
-use violet_client::wire::Accept;
+use violet_base::time::Duration;
+use violet_wire::Accept;
 
 /// The longest delay of a read acknowledgement. It is also capped at a third of `hedge-after-ms`.
 const ANSWER_HOLD_MAX: Duration = Duration::from_millis(10);
@@ -58,9 +58,9 @@ impl Settings {
             batch_execution: config.batch_execution,
             scan: config.scan,
             accept: match config.protocol {
-                crate::config::Protocol::Auto => Accept::Auto,
-                crate::config::Protocol::Raw => Accept::Raw,
-                crate::config::Protocol::Protobuf => Accept::Protobuf,
+                violet_base::config::Protocol::Auto => Accept::Auto,
+                violet_base::config::Protocol::Raw => Accept::Raw,
+                violet_base::config::Protocol::Protobuf => Accept::Protobuf,
             },
             hint_after: Duration::from_millis(config.hint_after_ms),
             hedge_after: Duration::from_millis(config.hedge_after_ms),

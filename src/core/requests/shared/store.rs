@@ -7,14 +7,14 @@
 use super::RequestContext;
 use super::evaluate::{Decision, ItemInputs, evaluate, needs_value};
 use crate::cluster::Turn;
-use crate::ids::{Form, RequestKey, Version};
-use crate::peer::{Write, WriteOutcome};
 use crate::requests::op::{Change, Extension, is_conditional};
-use crate::storage::{ColdValue, Meta};
-use crate::time::Instant;
 use std::sync::atomic::{Ordering, fence};
-use violet_client::wire::item::{Expiry, Verb};
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_base::peer::{Write, WriteOutcome};
+use violet_base::time::Instant;
+use violet_store::storage::{ColdValue, Meta};
+use violet_wire::item::{Expiry, Verb};
+use violet_wire::{Key, Value};
 
 /// A change that this node orders.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,8 @@
 //! What a coordinator knows about the other copies of a write. The [commit point](super::commit) decides by it.
 
-use crate::ids::MemberId;
 use crate::replica::state::Skip;
-use crate::time::Instant;
+use violet_base::ids::MemberId;
+use violet_base::time::Instant;
 
 /// One holder of a write.
 #[derive(Clone, Copy, Debug)]

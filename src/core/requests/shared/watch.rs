@@ -5,16 +5,16 @@
 //!
 //! Invariant: all buffers are bounded, and without a watcher a request costs one comparison.
 
-use crate::metrics::Metric;
 use crate::requests::op::{Action, ReplyTo};
-use crate::sorted::VecMap;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
 use serde_json::{Value as Json, json};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::Key;
+use violet_base::metrics::Metric;
+use violet_base::sorted::VecMap;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The duration of the lease.

@@ -1,4 +1,4 @@
-//! Drives this node's [`Store`](crate::backup::store::Store): appends from masters, and the bulk requests of masters and of
+//! Drives this node's [`Store`](violet_store::backup::store::Store): appends from masters, and the bulk requests of masters and of
 //! recovering nodes.
 //!
 //! Invariant: bytes from the disk leave only after their checksums are verified.
@@ -11,20 +11,20 @@ use super::published::Published;
 use super::ramcloud::{RamCloud, name_of};
 use super::retries::partition_of_request;
 use super::space::Space;
-use crate::backup::message::{Append, Request, Response};
-use crate::backup::segment::{CHUNK_BYTES_MAX, chunks};
-use crate::backup::split::Split;
-use crate::backup::store::{Cause, Task, read_valid_until};
-use crate::backup::{LogId, Name, ReadCopy};
 use crate::cluster::{ClusterView, Turn};
-use crate::events::Level;
-use crate::log::{Entry, Outcome};
-use crate::metrics::Metric;
-use crate::peer::bulk::FRAME_BYTES_MAX;
 use crate::requests::shared::RequestContext;
-use crate::time::{Duration, Instant};
 use std::ops::Range;
 use std::sync::Arc;
+use violet_base::events::Level;
+use violet_base::metrics::Metric;
+use violet_base::peer::bulk::FRAME_BYTES_MAX;
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::message::{Append, Request, Response};
+use violet_store::backup::segment::{CHUNK_BYTES_MAX, chunks};
+use violet_store::backup::split::Split;
+use violet_store::backup::store::{Cause, Task, read_valid_until};
+use violet_store::backup::{LogId, Name, ReadCopy};
+use violet_store::log::{Entry, Outcome};
 
 /// The payload of a bulk frame.
 const PAGE_BYTES: usize = FRAME_BYTES_MAX - 1_024;

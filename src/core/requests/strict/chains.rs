@@ -8,11 +8,11 @@
 use super::logs::{LogUpdate, Logs};
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::placement::{PARTITIONS_LOG2_MAX, PARTITIONS_LOG2_MIN, PartitionTable};
-use crate::sorted::VecMap;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
+use violet_base::sorted::VecMap;
 
-/// The number of a [`MemberId`](crate::ids::MemberId).
+/// The number of a [`MemberId`](violet_base::ids::MemberId).
 pub type Id = u64;
 /// A few members, in order.
 pub type Ids = SmallVec<[Id; 3]>;

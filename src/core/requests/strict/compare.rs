@@ -16,9 +16,9 @@
 
 use super::chain_state::Sequence;
 use super::chains::{CHAIN_MAX, Chain, Chains, Choice, Epoch, Id, Ids, Process, Update};
-use crate::sorted::VecSet;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use violet_base::sorted::VecSet;
 
 /// The last write of a copy. As with Raft's term and index, a copy has every committed write of those at a lower position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

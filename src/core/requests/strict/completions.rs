@@ -5,8 +5,8 @@
 //! jump shortens it.
 
 use hashbrown::HashTable;
-use violet_client::Status;
-use violet_client::wire::item::CONFLICT;
+use violet_wire::Status;
+use violet_wire::item::CONFLICT;
 
 /// A record survives this many sweeps. Sweeps must be at least the reply window divided by this number apart.
 pub const SWEEPS_PER_WINDOW: u32 = 4;

@@ -4,9 +4,9 @@
 //! Invariant: only availability depends on it. A wrong verdict shortens a chain, and never breaks one.
 
 use super::chains::{Epoch, Id, Process};
-use crate::sorted::VecMap;
-use crate::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
+use violet_base::sorted::VecMap;
+use violet_base::time::{Duration, Instant};
 
 /// A member is suspected after this many missed heartbeats.
 pub(super) const HEARTBEATS_PER_TIMEOUT: u32 = 4;

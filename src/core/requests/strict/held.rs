@@ -2,9 +2,9 @@
 
 use super::message::{Body, Request};
 use crate::requests::shared::deadline::Deadline;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
-use violet_client::wire::session::SessionId;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_wire::session::SessionId;
 
 /// The limit on the memory of held requests.
 pub const HELD_BYTES_MAX: usize = 512 << 10;

@@ -30,13 +30,13 @@ use super::retries::Dedup;
 use super::slots::Slots;
 use super::space::Space;
 use super::wakeups::Wakeups;
-use crate::backup::message::Response;
 use crate::cluster::Turn;
 use crate::requests::shared::RequestContext;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use asks::{Answer, Ask, Asks, Purpose, TICKET_BIT};
 use std::sync::Arc;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::message::Response;
 
 /// The controller's state.
 #[derive(Debug, Default)]

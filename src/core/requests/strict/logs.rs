@@ -5,9 +5,9 @@
 //! that, or the member that recovers it, changes.
 
 use super::chains::{Chain, Epoch, Id, Member};
-use crate::backup::{LogId, SegmentNumber};
-use crate::sorted::{VecMap, VecSet};
 use serde::{Deserialize, Serialize};
+use violet_base::sorted::{VecMap, VecSet};
+use violet_store::backup::{LogId, SegmentNumber};
 
 /// The last head segment of a log that took writes before its predecessor was closed. No earlier segment can be the head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -9,8 +9,8 @@
 //! because the model checker needs state that is `Clone` and `Hash`.
 
 use super::chains::{Change, Id};
-use crate::sorted::VecSet;
 use serde::{Deserialize, Serialize};
+use violet_base::sorted::VecSet;
 
 /// Orders the attempts at one decision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
 //! `backups`: every chain has one member, which replicates its log to the disks of others. Three components drive
-//! [`crate::backup`] with the layout register as its coordinator, and this module holds the state that they share with
+//! [`violet_store::backup`] with the layout register as its coordinator, and this module holds the state that they share with
 //! the request path. See "RAMCloud mode" in docs/internals/strict.md.
 //!
 //! | Component | Thread | Job |
@@ -17,17 +17,17 @@ pub(super) mod replies;
 pub(super) mod report;
 
 use super::chains::{Id, Process};
-use crate::backup::split::Cache;
-use crate::backup::store::{Owner, Store};
-use crate::backup::{Backup, Buffers};
 use crate::cluster::ClusterView;
-use crate::config::{Config, Durability};
-use crate::ids::MemberId;
-use crate::inject::Bugs;
-use crate::log::Log;
-use crate::sync::Mutex;
-use crate::time::Duration;
 use std::sync::Arc;
+use violet_base::config::{Config, Durability};
+use violet_base::ids::MemberId;
+use violet_base::inject::Bugs;
+use violet_base::sync::Mutex;
+use violet_base::time::Duration;
+use violet_store::backup::split::Cache;
+use violet_store::backup::store::{Owner, Store};
+use violet_store::backup::{Backup, Buffers};
+use violet_store::log::Log;
 
 /// The state that `backups` adds to strict mode.
 ///

@@ -4,9 +4,9 @@ use super::chains::{Epoch, Id};
 use super::message::Request;
 use super::slots::Slot;
 use crate::requests::op::Client;
-use crate::time::Instant;
 use std::ops::Range;
-use violet_client::{Key, Response, Status, Value};
+use violet_base::time::Instant;
+use violet_wire::{Key, Response, Status, Value};
 
 /// The number of reads for which a group reserves space when it gets its second one.
 const READS_EXPECTED: usize = 16;

@@ -8,12 +8,12 @@ use super::published::Published;
 use super::ramcloud::RamCloud;
 use super::space::Space;
 use super::wakeups::Wakeups;
-use crate::log::Entry;
-use crate::peer::Write;
 use crate::requests::shared::RequestContext;
-use crate::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::peer::Write;
+use violet_base::time::Instant;
+use violet_store::log::Entry;
 
 /// A node that was full takes new keys again after this many bytes were freed.
 const FREED_BYTES_MIN: usize = 64 << 10;

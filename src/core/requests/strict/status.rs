@@ -1,7 +1,7 @@
 //! What operators see of strict mode.
 
-use crate::ids::MemberId;
 use std::net::SocketAddr;
+use violet_base::ids::MemberId;
 
 /// The layout register and the chains, as one node sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

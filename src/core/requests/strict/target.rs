@@ -4,7 +4,7 @@
 
 use super::chains::{Chain, Chains, Id, Ids, Proposal};
 use crate::cluster::ClusterView;
-use crate::ids::MemberId;
+use violet_base::ids::MemberId;
 
 /// Compares the register with the gossip layout.
 #[derive(Debug)]

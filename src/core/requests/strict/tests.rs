@@ -5,11 +5,11 @@ use super::detector::{Detector, Heartbeat};
 use super::leader::{choose_voters, review_members};
 use super::message::{Body, Command, ControlMessage, Effect, Request, Write};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step};
-use crate::ids::{MemberId, OwnAddress, Version};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
-use crate::time::{Duration, Instant};
 use expect_test::expect;
-use violet_client::{Format, Key, MessageId, Status, Value};
+use violet_base::ids::{MemberId, OwnAddress, Version};
+use violet_base::time::{Duration, Instant};
+use violet_wire::{Format, Key, MessageId, Status, Value};
 
 const TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -117,7 +117,7 @@ fn the_largest_value_fits_into_a_bulk_response_and_a_log_entry() {
     let mut chains = Chains::after(None, &Change::Found(Founding { replicas: 7, ..founding })).unwrap();
     chains.epoch += 1 << 20;
     chains.chains.iter_mut().for_each(|chain| chain.former = [1, 2].into_iter().collect());
-    assert!(chains.encode().len() <= crate::peer::bulk::FRAME_BYTES_MAX, "{}", chains.encode().len());
+    assert!(chains.encode().len() <= violet_base::peer::bulk::FRAME_BYTES_MAX, "{}", chains.encode().len());
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn encodings_are_stable() {
         request: Some((8, client)),
         epoch: None,
         status: Status::Success,
-        effect: Some(Effect { key, version, value: Some(value), form: crate::ids::Form::Plain }),
+        effect: Some(Effect { key, version, value: Some(value), form: violet_base::ids::Form::Plain }),
     }
     .encode(&mut write);
     let request =

@@ -7,7 +7,7 @@ use super::raw::Time;
 use flate2::write::GzEncoder;
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use violet_client::wire::protobuf::{push_bytes, push_number};
+use violet_wire::protobuf::{push_bytes, push_number};
 
 /// The fields of `Profile`.
 const SAMPLE_TYPE: u64 = 1;

@@ -3,12 +3,12 @@
 use super::super::End;
 use super::super::pipe::{Pipe, Protection};
 use super::{Driver, KEEPALIVE, TURN_BYTES};
-use crate::cluster::link::{StreamEvent, StreamStep};
-use crate::ids::MemberId;
-use crate::peer::bulk::Heard;
 use mio::Token;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use violet_base::ids::MemberId;
+use violet_base::peer::bulk::Heard;
+use violet_core::cluster::link::{StreamEvent, StreamStep};
 
 /// What the kernel may hold beyond its congestion window. The rest waits in the link's queue, which has priorities.
 #[cfg(target_os = "linux")]

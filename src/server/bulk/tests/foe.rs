@@ -1,10 +1,10 @@
 //! The other end of a connection, by hand: says what a test wants, right or wrong.
 
 use super::{Host, KEY, PATIENCE};
-use crate::ids::MemberId;
-use crate::peer::bulk::{BulkKey, Conversation, Heard, Hello};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use violet_base::ids::MemberId;
+use violet_base::peer::bulk::{BulkKey, Conversation, Heard, Hello};
 
 /// One end.
 pub(super) struct Foe {

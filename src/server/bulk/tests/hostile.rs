@@ -2,7 +2,7 @@
 
 use super::foe::Foe;
 use super::*;
-use crate::peer::bulk::{FRAME_HEAD_BYTES, HELLO_BYTES, Heard};
+use violet_base::peer::bulk::{FRAME_HEAD_BYTES, HELLO_BYTES, Heard};
 
 /// A member that is none of the hosts.
 const STRANGER: MemberId = MemberId(0x5eed);

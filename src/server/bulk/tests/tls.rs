@@ -3,9 +3,9 @@
 use super::*;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use violet_client::AccessKey;
 use violet_client::members::line::{Credential, Line};
 use violet_client::members::tls::{HANDSHAKE_BYTES_MAX, HANDSHAKE_RECORD};
+use violet_wire::AccessKey;
 
 pub(super) fn backup_key() -> AccessKey {
     AccessKey::client(b"the backup key of these tests").unwrap()

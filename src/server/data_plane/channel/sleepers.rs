@@ -3,10 +3,10 @@
 //! The channel's own blocking receive wakes the thread that has waited longest, and holds a lock during that system call. Here the
 //! last thread to fall asleep wakes first, because its caches are warm, and several wakeups can run at once.
 
-use crate::time::Duration;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::thread::{self, Thread};
+use violet_base::time::Duration;
 
 /// A stack of parked threads.
 #[derive(Default)]

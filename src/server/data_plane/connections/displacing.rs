@@ -3,12 +3,12 @@
 
 use super::{Connections, Entry, held_bytes};
 use crate::data_plane::client_socket::ClientSocket;
-use crate::memcached::Connection;
 use crate::net::acceptor::unproven::{self, Arrival, SourcePriority};
 use crate::net::acceptor::{DISPLACED, Shortage};
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use violet_base::time::{Duration, Instant};
+use violet_core::memcached::Connection;
 
 /// How many streams may be in their handshake, and for how long, before they rank below idle ones. Otherwise the
 /// clients that reach a full node together would displace each other.

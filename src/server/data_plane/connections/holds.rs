@@ -5,13 +5,13 @@
 use super::{Connections, Entry};
 use crate::data_plane::client_socket::ClientSocket;
 use crate::data_plane::job::DEADLINE_SLACK;
-use crate::memcached::Connection;
-use crate::time::Instant;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use violet_base::time::Instant;
+use violet_core::memcached::Connection;
 
 /// The deadlines at which connections must write their held output.
 #[derive(Default)]

@@ -14,9 +14,9 @@ use super::Listener;
 use crate::data_plane::ingress::Intended;
 use crate::data_plane::job::DataPlane;
 use crate::data_plane::{channel, job_size};
-use crate::metrics::Metric;
-use crate::outbox::Bundling;
-use crate::time::Instant;
+use violet_base::metrics::Metric;
+use violet_base::time::Instant;
+use violet_core::outbox::Bundling;
 
 /// Of this many running workers, one is likely to finish within a receive call of the listener.
 const RUNNING_FOR_DEFERRAL: usize = 3;

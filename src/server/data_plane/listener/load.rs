@@ -1,6 +1,6 @@
 //! Judges the listener's load by how long it sleeps. This file does no I/O.
 
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// The node is busy while work outweighs idle time by more than this factor, which is 87% of one core.
 const WORK_PER_IDLE: u32 = 7;

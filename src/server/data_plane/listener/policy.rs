@@ -1,6 +1,6 @@
 //! What the settings say about the division of work between the listener and the workers.
 
-use crate::config::{Config, OrAuto, Switch};
+use violet_base::config::{Config, OrAuto, Switch};
 
 /// Below this a batch is not worth waking a worker for.
 pub(crate) const INLINE_BATCH: usize = 16;

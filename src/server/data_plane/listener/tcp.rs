@@ -6,8 +6,8 @@ use super::{Listener, TICK_INTERVAL_MIN};
 use crate::data_plane::channel::Job;
 use crate::data_plane::job::DataPlane;
 use crate::data_plane::job_size::{self, CONNECTIONS_PER_JOB_MAX};
-use crate::metrics::Metric;
-use crate::time::Instant;
+use violet_base::metrics::Metric;
+use violet_base::time::Instant;
 
 /// The work of waiting connections, in single requests, above which the only worker is woken to share it.
 const CONNECTIONS_BACKLOG: usize = 128;

@@ -4,7 +4,7 @@
 //! The rule is deliberately not adaptive: a node that yields only now and then is starved by the others.
 
 use crate::data_plane::ingress::Intended;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// How long the listener yields after client datagrams last queued up, which those of a lone client never do.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@
 use crate::data_plane::channel::{Buffers, Job, JobChannel};
 use crate::data_plane::connections::Entry;
 use crate::data_plane::job_size;
-use crate::metrics::Metric;
 use crate::net::batch::Batch;
-use crate::outbox::Outbox;
 use std::sync::Arc;
+use violet_base::metrics::Metric;
+use violet_core::outbox::Outbox;
 
 /// Lets a worker put parts of its job back into the job channel.
 pub(crate) struct Splitter {

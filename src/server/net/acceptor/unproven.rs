@@ -3,10 +3,10 @@
 //! Invariant: the connection that is closed has the lowest [`SourcePriority`], and is the oldest of the source that has the
 //! most. So one host's idle connections displace each other rather than the handshakes of other hosts.
 
-use crate::node::Node;
-use crate::time::Instant;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
+use violet_base::time::Instant;
+use violet_core::node::Node;
 
 /// A connection that buffers more than this is large. The others fit the memory that each connection reserves.
 const SMALL_BYTES_MAX: usize = 4 * 1024;

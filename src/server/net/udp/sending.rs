@@ -1,16 +1,16 @@
 //! Sending by batches: [`BatchSender`] empties a lane of an [`Outbox`] with as few messages as will do.
 
-use crate::ids::OwnAddress;
 use crate::net::moved::Sent;
 use crate::net::own_addresses::OwnAddresses;
 use crate::net::udp::set_option_at;
-use crate::outbox::{Lane, Outbox, SEGMENT_BYTES_MAX, Send as Outgoing};
 use socket2::SockAddr;
 use std::io;
 use std::mem;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
+use violet_base::ids::OwnAddress;
+use violet_core::outbox::{Lane, Outbox, SEGMENT_BYTES_MAX, Send as Outgoing};
 
 /// Most datagrams handed to the kernel in one `sendmmsg`.
 const SEND_BATCH_DATAGRAMS: usize = 64;
@@ -395,7 +395,7 @@ mod tests {
 
     #[test]
     fn the_fragments_of_a_frame_leave_as_one_message_unless_marked() {
-        let mut outbox = Outbox::new(crate::metrics::Metrics::default().sheet());
+        let mut outbox = Outbox::new(violet_base::metrics::Metrics::default().sheet());
         for bytes in [900, 900, 900, 700, 100] {
             outbox
                 .send(Lane::Replication, ([127, 0, 0, 1], 1).into(), |out| out.resize(out.len() + bytes, 0));

@@ -1,13 +1,13 @@
 //! The file that holds disk space for segments. It has no content, so it may be deleted or damaged at any time. The store decides
 //! on its size. Without `fallocate` it stays empty, and only the free space counts.
 
-use crate::backup::store::DiskSpace;
-use crate::node::Node;
 use crate::persistence::data::open_file;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use violet_core::node::Node;
+use violet_store::backup::store::DiskSpace;
 
 /// The most that the reserve file grows at a time, because writes wait meanwhile.
 const GROWTH_BYTES_MAX: u64 = 16 << 20;

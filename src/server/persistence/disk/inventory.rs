@@ -3,12 +3,12 @@
 //! Writes and fsyncs keep succeeding on an unlinked file, so only a lookup by path shows whether the next process would
 //! find the data. Contents are not checked here; the scrub verifies them.
 
-use crate::log::slot_name;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io, mem};
+use violet_store::log::slot_name;
 
 /// The slots that one periodic check looks up, besides the one being written. A TiB takes 17 minutes.
 const CHECKED_SLOTS_MAX: usize = 128;

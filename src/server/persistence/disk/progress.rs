@@ -1,7 +1,7 @@
 //! Progress lines for a long log replay.
 
-use crate::log::ReplayProgress;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
+use violet_store::log::ReplayProgress;
 
 /// The interval between progress lines. A shorter replay prints none.
 const REPORT_EVERY: Duration = Duration::from_secs(3);

@@ -3,13 +3,13 @@
 //! Invariant: a slot is replaced by a rename, so a crash leaves it either damaged or repaired. That needs the space of one slot.
 
 use super::{is_full, report};
-use crate::log::{PAGE_BYTES, RepairPlan, SEGMENT_BYTES, Slots, slot_name};
-use crate::node::metadata::persisted_state::PersistedState;
 use crate::persistence::data::{DataError, Files, damaged_files, open_file};
 use crate::persistence::progress::ReportingSlots;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
+use violet_core::node::metadata::persisted_state::PersistedState;
+use violet_store::log::{PAGE_BYTES, RepairPlan, SEGMENT_BYTES, Slots, slot_name};
 
 /// The temporary file that holds a repaired slot until it is complete.
 const STAGING_NAME: &str = "repairing";

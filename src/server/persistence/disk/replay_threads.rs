@@ -1,9 +1,9 @@
 //! The thread pool for log replay. It is started once, and joined when the log is loaded.
 
-use crate::node::disk::{Executor, ReplayTask};
 use crate::{join, spawn};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use violet_core::node::disk::{Executor, ReplayTask};
 
 /// Most replay threads; a single thread reads for all of them.
 const REPLAY_THREADS_MAX: usize = 4;

@@ -3,7 +3,6 @@
 //! It reads with `O_DIRECT`, so it sees what the device has, and neither fills nor evicts the page cache.
 
 use super::report_damage;
-use crate::log::{Log, PAGE_BYTES, SCRUB_PAUSE, Scrubber, slot_name};
 use crate::spawn;
 use crate::system::page_cache::open_uncached;
 use flume::RecvTimeoutError;
@@ -12,6 +11,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use violet_store::log::{Log, PAGE_BYTES, SCRUB_PAUSE, Scrubber, slot_name};
 
 /// Starts the thread, which ends when the result is dropped. Nothing waits for it, because a read may hang.
 pub(super) fn start(directory: PathBuf, log: Arc<Log>, mib_per_s: u64) -> io::Result<flume::Sender<()>> {

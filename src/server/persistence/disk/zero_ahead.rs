@@ -5,12 +5,12 @@
 //!
 //! Invariant: zeros go only where nothing has been written since this process created the slot, so no content changes.
 
-use crate::log::{PAGE_BYTES, SEGMENT_BYTES};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use violet_store::log::{PAGE_BYTES, SEGMENT_BYTES};
 
 /// The largest commit that triggers zeroing. Larger ones amortize the extent update, and zeroing would double their
 /// bytes.

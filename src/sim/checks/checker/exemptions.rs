@@ -13,7 +13,7 @@
 use super::Model;
 use crate::checks::history::{Op, Seen};
 use crate::faults::fault_log::{FaultLog, Outage, OutageKind, Partition, Strain, Window};
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// A resumed VM has learned of its pause from a peer's frame within this time.
 const VM_PAUSE_NOTICED_WITHIN: Duration = Duration::from_millis(200);

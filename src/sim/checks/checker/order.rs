@@ -6,7 +6,7 @@
 use super::{EFFECT_WITHIN, Exemption, Findings, KeyChecker};
 use crate::checks::history::{Action, Op, OpId, Seen};
 use crate::checks::linear::{self, Effect, Span, Verdict};
-use crate::time::Instant;
+use violet_base::time::Instant;
 
 /// The search gives up after this many steps.
 const SEARCH_STEPS_MAX: usize = 100_000;

@@ -5,7 +5,7 @@
 
 use super::{EFFECT_WITHIN, Exemption, Findings, KeyChecker};
 use crate::checks::history::{Action, Op, OpId, Seen};
-use crate::time::Instant;
+use violet_base::time::Instant;
 
 impl KeyChecker<'_> {
     /// Checks a GET that was answered with a value or with "no such key".

@@ -3,11 +3,11 @@
 use super::SHOWN_AROUND;
 use crate::checks::history::{Action, History, OpId, Seen};
 use crate::faults::fault_log::Window;
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use crate::world::client::key_of;
 use crate::world::host::Host;
 use std::fmt::Write;
+use violet_base::time::{Duration, Instant};
 
 /// A key as text.
 #[must_use]

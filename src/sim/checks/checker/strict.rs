@@ -17,12 +17,12 @@ mod tests;
 use super::{EFFECT_WITHIN, Findings, Violation, name_of, tell};
 use crate::checks::history::{Action, History, Op, OpId, Seen};
 use crate::faults::fault_log::{OutageKind, Window};
-use crate::time::Instant;
 use crate::world::BEGIN;
 use crate::world::host::Host;
 use search::{Effect, Failure, Request, Value};
 use std::collections::BTreeMap;
-use violet_client::Status;
+use violet_base::time::Instant;
+use violet_wire::Status;
 
 /// Checks a history in which a write needs `copies_min` copies. The hosts only add detail to the reports.
 #[must_use]

@@ -3,9 +3,9 @@
 use super::{Findings, Model, check};
 use crate::checks::history::{Action, History, OpId, Seen};
 use crate::faults::fault_log::{OutageKind, Partition};
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use crate::world::client::key_of;
+use violet_base::time::{Duration, Instant};
 
 const PASSES: [&str; 0] = [];
 const STALE: [&str; 1] = ["reads are regular"];

@@ -5,10 +5,10 @@
 //! Lost and restored disks allow no loss, so a script may use them only while the other replicas are complete.
 
 use super::{Exception, Refresh, Reply, Write};
-use crate::config::{Config, Consistency, ReadRule, WhenFull, WriteRule};
 use crate::faults::fault_log::{FaultLog, Window};
-use crate::peer::HANDOVERS_SINCE;
-use crate::time::{Duration, Instant};
+use violet_base::config::{Config, Consistency, ReadRule, WhenFull, WriteRule};
+use violet_base::peer::HANDOVERS_SINCE;
+use violet_base::time::{Duration, Instant};
 
 /// A witnessed write is in the log of every replica this long after its acknowledgement.
 pub(super) const IN_FLIGHT_MAX: Duration = Duration::from_millis(300);

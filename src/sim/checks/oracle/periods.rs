@@ -4,8 +4,8 @@
 
 use super::Exceptions;
 use crate::faults::fault_log::{OutageKind, Window};
-use crate::time::{Duration, Instant};
 use std::collections::BTreeSet;
+use violet_base::time::{Duration, Instant};
 
 /// After a fault has ended, the nodes have delivered their hints and merged their layouts within this time.
 pub(super) const RECOVERED_WITHIN: Duration = Duration::from_secs(10);

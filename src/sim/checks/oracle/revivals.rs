@@ -6,10 +6,10 @@
 use super::exceptions::IN_FLIGHT_MAX;
 use super::periods::RECOVERED_WITHIN;
 use super::{Exception, Exceptions, TTL, Verb, Write};
-use crate::config::WriteRule;
 use crate::faults::fault_log::Window;
-use crate::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE, RETAINED_TOMBSTONES_SINCE};
-use crate::time::{Duration, Instant};
+use violet_base::config::WriteRule;
+use violet_base::peer::{HANDOVERS_SINCE, PRUNING_SINCE, RECEIPTS_SINCE, RETAINED_TOMBSTONES_SINCE};
+use violet_base::time::{Duration, Instant};
 
 /// Receipts cover the values that are older than this.
 const RECEIPT_LAG: Duration = Duration::from_secs(2);

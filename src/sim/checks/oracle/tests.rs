@@ -1,9 +1,9 @@
 //! Each exception applies to its own faults and settings, and to no others.
 
 use super::*;
-use crate::config::{Config, WhenFull};
 use crate::faults::fault_log::{FaultLog, OutageKind, Partition};
 use Verb::{Delete, Expire, Set};
+use violet_base::config::{Config, WhenFull};
 
 fn at(second: u64) -> Instant {
     BEGIN + Duration::from_secs(second)

@@ -1,14 +1,14 @@
 //! What the [verb load](super) has sent to one key and seen, and which nodes held the key meanwhile.
 
 use crate::faults::fault_log::Window;
-use crate::ids::Version;
-use crate::time::{Duration, Instant};
 use crate::world::host::{Host, State};
 use crate::world::{BEGIN, World};
 use std::fmt::{self, Display, Formatter};
 use std::ops::Range;
-use violet_client::Key;
-use violet_client::wire::item;
+use violet_base::ids::Version;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Key;
+use violet_wire::item;
 
 /// The history of one key.
 #[derive(Debug)]

@@ -1,9 +1,10 @@
 //! A scan for one key of the [verb load](super).
 
 use super::history::Answer;
-use crate::time::{Duration, Instant};
-use violet_client::wire::scan::{COMMAND, Page, Query};
-use violet_client::{Format, MessageId, Status, wire};
+use violet_base::time::{Duration, Instant};
+use violet_client::wire;
+use violet_wire::scan::{COMMAND, Page, Query};
+use violet_wire::{Format, MessageId, Status};
 
 const RETRY_EVERY: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(3);

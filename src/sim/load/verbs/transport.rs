@@ -4,17 +4,16 @@ use super::history::{Answer, Command, Form, KeyHistory, Kind};
 use super::pick;
 use super::scan::Scan;
 use crate::faults::features::Entry;
-use crate::time::{Duration, Instant};
 use crate::world::client::batching::Batching;
 use crate::world::{BEGIN, World};
 use std::ops::Range;
-use violet_client::wire::item::{self, CONFLICT, Expiry, Verb};
-use violet_client::wire::session::SessionId;
-use violet_client::wire::{Context, Siblings, stream};
-use violet_client::{
-    Exchange, Format, MessageId, Operation, Outcome, Request, RetryPolicy, Status, Step, Value,
-};
+use violet_base::time::{Duration, Instant};
+use violet_client::{Exchange, Outcome, RetryPolicy, Step};
 use violet_link::Rng;
+use violet_wire::item::{self, CONFLICT, Expiry, Verb};
+use violet_wire::session::SessionId;
+use violet_wire::{Context, Siblings, stream};
+use violet_wire::{Format, MessageId, Operation, Request, Status, Value};
 
 /// The port of the first caller.
 const PORT: u16 = 6_000;

@@ -2,12 +2,12 @@
 //!
 //! Invariant: each dimension has its own random numbers. A draw that the mode rules out gets the default, and shifts no other.
 
-use crate::config::{Consistency, Durability, PeerEncryption, Values};
 use crate::faults::features::{Draw, Entry, Features};
 use crate::faults::profile::FaultProfile;
 use crate::faults::release::Release;
 use crate::runs::script::NODES_MAX;
 use crate::runs::swarm::Options;
+use violet_base::config::{Consistency, Durability, PeerEncryption, Values};
 use violet_link::Rng;
 
 /// The setting that leaves the nodes nearly full.

@@ -9,11 +9,11 @@ use crate::checks::oracle::Verb;
 use crate::faults::network::bridged_cuts;
 use crate::faults::profile::FaultProfile;
 use crate::runs::swarm::Options;
-use crate::time::Duration;
 use crate::world::LoadMode;
 use crate::world::host::{Handler, Hold};
 use crate::world::relayed_cuts::RELAYED_WITHIN;
 use std::num::NonZeroUsize;
+use violet_base::time::Duration;
 use violet_link::Rng;
 
 /// Adds the steps of one fault, mostly on the given node.

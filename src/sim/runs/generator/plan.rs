@@ -5,10 +5,10 @@
 
 use super::Cluster;
 use crate::checks::oracle::Verb;
-use crate::time::Duration;
 use crate::world::LoadMode;
 use crate::world::host::Hold;
 use std::collections::BTreeSet;
+use violet_base::time::Duration;
 
 /// Overfills nodes that are short of memory within a second, for each copy of the data that the cluster has room for.
 const CHURN_BYTES_PER_SECOND: usize = 2_200_000;

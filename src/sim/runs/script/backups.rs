@@ -1,16 +1,16 @@
 //! The commands for clusters with `backups`.
 
 use super::{Output, Script};
-use crate::backup::Name;
-use crate::ids::{Form, RequestKey, Version};
-use crate::peer::{Write, WriteOutcome};
 use crate::segment_disk::Damage;
-use crate::time::Duration;
 use crate::world::client::key_of;
 use crate::world::resources::Rates;
 use crate::world::{BEGIN, World};
 use std::collections::BTreeMap;
-use violet_client::Value;
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_base::peer::{Write, WriteOutcome};
+use violet_base::time::Duration;
+use violet_store::backup::Name;
+use violet_wire::Value;
 
 /// The resolution with which a recovery is timed.
 const STEP: Duration = Duration::from_millis(5);

@@ -1,11 +1,12 @@
 //! The script command that sends a native batch. The history does not record its requests.
 
 use super::{Output, PATIENCE, Script, key_named, short, value_of};
-use crate::sorted::CompactSort;
-use crate::time::Duration;
 use crate::world::client::ClientProfile;
-use violet_client::wire::batch::{self, Batch};
-use violet_client::{Format, MessageId, Operation, Request, RetryPolicy, Status, Value, wire};
+use violet_base::sorted::CompactSort;
+use violet_base::time::Duration;
+use violet_client::{RetryPolicy, wire};
+use violet_wire::batch::{self, Batch};
+use violet_wire::{Format, MessageId, Operation, Request, Status, Value};
 
 const FORMAT: Format = Format::Protobuf;
 const PORT: u16 = 7_000;

@@ -2,8 +2,8 @@
 
 use super::{Output, PATIENCE, Script, key_named, time_of};
 use crate::checks::oracle::Verb;
-use crate::time::Duration;
 use crate::world::{LoadMode, Stream, World};
+use violet_base::time::Duration;
 
 /// The interval at which replies are awaited. It is shorter than most fsyncs, so the next fault can precede one.
 const STEP: Duration = Duration::from_micros(250);

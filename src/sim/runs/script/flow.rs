@@ -3,9 +3,9 @@
 use super::{Output, Script, time_of};
 use crate::checks::idle;
 use crate::load::flood::Flood;
-use crate::metrics::traffic::FrameKind;
 use crate::world::network::Place;
 use crate::world::policer::{Policer, Rate};
+use violet_base::metrics::traffic::FrameKind;
 
 impl Script {
     pub(super) fn flood(&mut self, rest: &str) -> Output {

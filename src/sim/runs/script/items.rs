@@ -1,10 +1,11 @@
 //! Script commands for items: memcached requests, native counters and activation.
 
 use super::{Output, PATIENCE, RETRY_WAIT, Script, key_named, short, value_of};
-use crate::time::Duration;
 use crate::world::client::ClientProfile;
-use violet_client::wire::item::{self, Command, Reply, Verb};
-use violet_client::{Format, MessageId, RetryPolicy, Status, wire};
+use violet_base::time::Duration;
+use violet_client::{RetryPolicy, wire};
+use violet_wire::item::{self, Command, Reply, Verb};
+use violet_wire::{Format, MessageId, Status};
 
 /// How often a command sends its own datagram before it gives up.
 const TRANSMISSIONS: usize = 4;

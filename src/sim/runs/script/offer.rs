@@ -2,10 +2,11 @@
 
 use super::{Output, Script, key_named, time_of, value_of};
 use crate::checks::history::Action;
-use crate::time::Duration;
 use crate::world::client::ClientProfile;
 use std::collections::VecDeque;
-use violet_client::{Format, RetryPolicy};
+use violet_base::time::Duration;
+use violet_client::RetryPolicy;
+use violet_wire::Format;
 
 /// The first timeout of the 2016 graders.
 const TIMELY: Duration = Duration::from_millis(600);

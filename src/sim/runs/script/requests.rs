@@ -2,10 +2,11 @@
 
 use super::{Output, PATIENCE, RETRY_WAIT, SLOW, Script, VERY_SLOW, answer, key_named, time_of, value_of};
 use crate::checks::history::{Action, Op};
-use crate::time::Duration;
 use crate::world::client::{Client, ClientProfile, key_of};
 use std::collections::BTreeMap;
-use violet_client::{Format, RetryPolicy};
+use violet_base::time::Duration;
+use violet_client::RetryPolicy;
+use violet_wire::Format;
 
 impl Script {
     pub(super) fn request(&mut self, line: &str, waits: bool) -> Output {

@@ -1,13 +1,14 @@
 //! Script commands for scans, and for the many named items that they list.
 
 use super::{Output, PATIENCE, RETRY_WAIT, Script};
-use crate::time::Duration;
 use crate::world::client::ClientProfile;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use violet_client::wire::scan::{COMMAND, DISABLED, INCOMPLETE, Page, Query};
+use violet_base::time::Duration;
+use violet_client::RetryPolicy;
 use violet_client::wire::{self, item};
-use violet_client::{Format, MessageId, RetryPolicy, Status};
+use violet_wire::scan::{COMMAND, DISABLED, INCOMPLETE, Page, Query};
+use violet_wire::{Format, MessageId, Status};
 
 /// No reply may be longer.
 const REPLY_BYTES_MAX: usize = 8_000;

@@ -2,7 +2,7 @@
 
 use super::{Output, Script, key_named, short, value_of};
 use violet_client::wire::{self, Context};
-use violet_client::{Format, MessageId, Operation, Request, Status, Value};
+use violet_wire::{Format, MessageId, Operation, Request, Status, Value};
 
 impl Script {
     /// `k=v via NODE` adds a value with an empty context, and `k via NODE` lists the values, newest first.

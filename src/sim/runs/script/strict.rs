@@ -2,11 +2,11 @@
 
 use super::{Output, Script, key_named, time_of};
 use crate::checks::failover::{Gaps, Probes};
-use crate::ids::MemberId;
-use crate::requests::strict::status::{Recovery, StrictStatus};
-use crate::sorted::CompactSort;
-use crate::time::Duration;
 use crate::world::World;
+use violet_base::ids::MemberId;
+use violet_base::sorted::CompactSort;
+use violet_base::time::Duration;
+use violet_core::requests::strict::status::{Recovery, StrictStatus};
 
 impl Script {
     /// `strict NODES`. The epoch is left out, because it changes with every detail of the timing.

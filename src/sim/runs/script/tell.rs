@@ -3,17 +3,17 @@
 
 use super::{Output, Script, key_named, short};
 use crate::checks::convergence;
-use crate::cluster::layout::replicas_in;
-use crate::ids::MemberId;
-use crate::node::status::Redundancy;
-use crate::peer::MemberLists;
 use crate::report::trace;
-use crate::sorted::CompactSort;
-use crate::storage::Tombstone;
 use crate::world::World;
 use crate::world::client::key_of;
 use crate::world::host::State;
 use std::collections::BTreeMap;
+use violet_base::ids::MemberId;
+use violet_base::peer::MemberLists;
+use violet_base::sorted::CompactSort;
+use violet_core::cluster::layout::replicas_in;
+use violet_core::node::status::Redundancy;
+use violet_store::storage::Tombstone;
 
 impl Script {
     /// Answers one of the commands that change nothing.

@@ -7,14 +7,15 @@ use crate::checks::convergence;
 use crate::checks::history::{Action, OpId, Seen};
 use crate::faults;
 use crate::faults::profile::FaultProfile;
-use crate::sorted::CompactSort;
-use crate::time::Duration;
 use crate::world::World;
 use crate::world::client::{Client, ClientProfile, LATE_RETRY_WITHIN, key_of};
 use crate::world::host::{DiskState, Host, Preemption, REPLAY_STEP, ReadFaults, State};
 use crate::world::network::quiet;
-use violet_client::{Format, RetryPolicy};
+use violet_base::sorted::CompactSort;
+use violet_base::time::Duration;
+use violet_client::RetryPolicy;
 use violet_link::{EndpointSet, Jitter, Settings};
+use violet_wire::Format;
 
 /// The time within which two separate clusters that meet log their mutual refusal.
 const SAID_WITHIN: Duration = Duration::from_secs(20);

@@ -8,9 +8,9 @@ use crate::faults::features::Verb;
 use crate::load::item_load::ItemLoad;
 use crate::load::verbs::VerbLoad;
 use crate::load::verbs::history::Answer;
-use crate::storage::chunks::CHUNK_BYTES;
-use crate::time::{Duration, Instant};
 use crate::world::Stream;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::chunks::CHUNK_BYTES;
 
 /// Clients write this many times the capacity of a cache during a run.
 const CACHE_FILLS: usize = 2;

@@ -4,11 +4,12 @@
 
 use super::Stage;
 use crate::checks::history::Action;
-use crate::config::ReplyMode;
 use crate::faults::profile::FaultProfile;
-use crate::time::{Duration, Instant};
 use crate::world::client::{Client, ClientProfile, Habits, key_of};
-use violet_client::{Format, RetryPolicy};
+use violet_base::config::ReplyMode;
+use violet_base::time::{Duration, Instant};
+use violet_client::RetryPolicy;
+use violet_wire::Format;
 
 /// Clients wipe nodes in one run out of this many, in the profiles that allow it.
 const WIPES_ONE_IN: u64 = 4;

@@ -3,11 +3,11 @@
 //! Invariant: after each step every node lists exactly the running members, and a move leaves the layout unchanged.
 
 use super::Stage;
-use crate::ids::MemberId;
-use crate::limits::Limits;
-use crate::sorted::CompactSort;
-use crate::time::{Duration, Instant};
 use crate::world::host::{Host, State};
+use violet_base::ids::MemberId;
+use violet_base::limits::Limits;
+use violet_base::sorted::CompactSort;
+use violet_base::time::{Duration, Instant};
 
 const STEP: Duration = Duration::from_millis(20);
 /// A node that returns with its data is ready within this time.

@@ -4,13 +4,13 @@ use super::{REST_WITHIN, Stage};
 use crate::checks::checker::Violation;
 use crate::checks::convergence;
 use crate::faults::fault_log::Window;
-use crate::ids::{Form, RequestKey, Version};
-use crate::peer::{Write, WriteOutcome};
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use crate::world::client::key_of;
 use crate::world::host::State;
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_base::peer::{Write, WriteOutcome};
+use violet_base::time::{Duration, Instant};
+use violet_wire::{Key, Value};
 
 const STEP: Duration = Duration::from_millis(100);
 /// Replicas compare digests every ten seconds, so they know of a difference that is this old.

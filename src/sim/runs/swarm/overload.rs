@@ -7,9 +7,9 @@ use crate::checks::history::{Action, Seen};
 use crate::checks::idle::await_idle;
 use crate::faults::profile::FaultProfile;
 use crate::load::flood::{Flood, find_stuck_key};
-use crate::log::Geometry;
-use crate::time::{Duration, Instant};
-use violet_client::Status;
+use violet_base::time::{Duration, Instant};
+use violet_store::log::Geometry;
+use violet_wire::Status;
 
 /// The claim of [`Stage::check_idle`].
 pub const RETURNS_TO_IDLE: &str = "traffic returns to its idle rate";

@@ -2,13 +2,13 @@
 //!
 //! Invariant: a node accepts every drawn setting, so the guarantees must hold with it.
 
-use crate::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
 use crate::faults::profile::FaultProfile;
-use crate::limits::Limits;
-use crate::log::Geometry;
-use crate::node::disk::new_log;
 use crate::world::host::LOG_BYTES;
+use violet_base::config::{Config, FanOut, ReadRule, ReplyMode, WriteRule};
+use violet_base::limits::Limits;
+use violet_core::node::disk::new_log;
 use violet_link::Rng;
+use violet_store::log::Geometry;
 
 pub(super) fn config_of(profile: FaultProfile, rng: &mut Rng) -> Config {
     let mut config = Config { partitions_log2: 6, ..Config::default() };

@@ -5,16 +5,16 @@
 
 use super::Stage;
 use crate::checks::history::{Action, OpId, Seen};
-use crate::config::{Durability, Values};
 use crate::disk::{Harm, Spot};
 use crate::faults::features::Features;
-use crate::metrics::Metric;
-use crate::node::Impairment;
-use crate::time::Duration;
 use crate::world::client::key_of;
 use crate::world::host::DiskState;
-use violet_client::Status;
+use violet_base::config::{Durability, Values};
+use violet_base::metrics::Metric;
+use violet_base::time::Duration;
+use violet_core::node::Impairment;
 use violet_link::Rng;
+use violet_wire::Status;
 
 /// The longest outage after the fault, and after the cold start.
 const OUTAGE_MAX: Duration = Duration::from_secs(5);

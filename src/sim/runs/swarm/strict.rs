@@ -18,14 +18,14 @@
 use super::Stage;
 use crate::checks::checker::{self, Findings};
 use crate::checks::history::{Op, Seen};
-use crate::config::Durability;
 use crate::faults;
 use crate::faults::fault_log::{Strain, Window};
 use crate::faults::profile::FaultProfile;
-use crate::requests::strict::status::StrictStatus;
-use crate::time::{Duration, Instant};
 use crate::world::host::State;
-use violet_client::Key;
+use violet_base::config::Durability;
+use violet_base::time::{Duration, Instant};
+use violet_core::requests::strict::status::StrictStatus;
+use violet_wire::Key;
 
 /// The operator acts when the cluster has been stuck for this long.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -4,9 +4,10 @@
 
 use super::Stage;
 use crate::checks::history::{Action, OpId, Seen};
-use crate::time::{Duration, Instant};
 use crate::world::client::{Client, ClientProfile, key_of};
-use violet_client::{Format, RetryPolicy};
+use violet_base::time::{Duration, Instant};
+use violet_client::RetryPolicy;
+use violet_wire::Format;
 
 /// Finer than an fsync, so that the power fails before one that a reply has not waited for.
 const STEP: Duration = Duration::from_micros(50);

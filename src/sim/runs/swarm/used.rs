@@ -5,11 +5,12 @@
 use super::settings::shrink_memory;
 use super::{REST_WITHIN, Stage};
 use crate::checks::convergence;
-use crate::config::{Config, RecordFormat, Switch, Values, WhenFull};
 use crate::faults::fault_log::Window;
-use crate::time::{Duration, Instant};
 use crate::world::host::Host;
-use violet_client::{Format, MessageId, Operation, Request, wire};
+use violet_base::config::{Config, RecordFormat, Switch, Values, WhenFull};
+use violet_base::time::{Duration, Instant};
+use violet_client::wire;
+use violet_wire::{Format, MessageId, Operation, Request};
 
 /// Time for a command to reach the disks of all spares.
 const SPREAD: Duration = Duration::from_millis(500);

@@ -1,9 +1,9 @@
 //! The cases of the sweep: each combination of a mode, a fault and its length.
 
-use crate::time::Duration;
 use crate::world::World;
 use crate::world::network::quiet;
 use std::collections::BTreeSet;
+use violet_base::time::Duration;
 
 /// One more than the replicas, so that requests are forwarded and there is a fallback replica.
 pub(super) const NODES: usize = 4;

@@ -5,14 +5,15 @@ use crate::Bugs;
 use crate::checks::convergence;
 use crate::checks::history::{Action, History, Op, Seen};
 use crate::faults::fault_log::Window;
-use crate::metrics::Metric;
 use crate::runs::script;
-use crate::time::{Duration, Instant};
 use crate::world::World;
 use crate::world::client::{Client, ClientProfile, key_of};
 use crate::world::host::Host;
 use std::collections::BTreeSet;
-use violet_client::{Format, RetryPolicy};
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_client::RetryPolicy;
+use violet_wire::Format;
 
 pub(super) const REQUESTS_PER_SECOND: u32 = 1_000;
 /// The value lengths of the requests, in turn, which make 1.7 MB/s. `None` is a GET.

@@ -1,7 +1,7 @@
 //! Joins and leaves: transfers in log order, and the checks of disk space.
 
 use super::*;
-use crate::config::Consistency;
+use violet_base::config::Consistency;
 
 const KEYS: usize = 300;
 

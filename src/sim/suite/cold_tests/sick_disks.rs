@@ -1,11 +1,11 @@
 //! What a node with a hung or full disk still does for its clients.
 
 use super::*;
-use crate::config::{Consistency, Durability};
-use crate::host::DiskState;
-use crate::ids::MemberId;
+use violet_base::config::{Consistency, Durability};
+use violet_base::ids::MemberId;
 use violet_client::members::paging::Summary;
 use violet_client::members::snapshot::{self, Refusal};
+use violet_sim::world::host::DiskState;
 
 #[test]
 fn a_hung_disk_sends_snapshots_and_dumps_to_the_other_copies() {

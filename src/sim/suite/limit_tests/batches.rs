@@ -1,8 +1,8 @@
 //! Batches, sessions and pacing at their limits, and where a write group meets a fault.
 
 use super::*;
-use crate::ids::Form;
-use crate::peer::JOINED_BYTES_MAX;
+use violet_base::ids::Form;
+use violet_base::peer::JOINED_BYTES_MAX;
 use violet_client::wire::batch::{self, split_reply_id};
 
 fn batch_of(format: Format, id: MessageId, requests: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
@@ -270,9 +270,9 @@ fn watchers_see_grouped_writes_and_only_a_followed_key_runs_alone() {
     let poll = || {
         ["{}", r#"{"over_ms":3}"#, &format!(r#"{{"key":"{hex}"}}"#)].map(|query| {
             let (request, mut response) =
-                ([&[crate::peer::transfer::WATCH], query.as_bytes()].concat(), Vec::new());
+                ([&[violet_base::peer::transfer::WATCH], query.as_bytes()].concat(), Vec::new());
             assert!(node.bulk.answer_bulk(
-                crate::ids::MemberId::PROGRAM,
+                violet_base::ids::MemberId::PROGRAM,
                 &request,
                 &mut |_, _, _| Ok(()),
                 &mut response

@@ -2,8 +2,8 @@
 
 use super::batches::{batch, statuses_in};
 use super::*;
-use crate::outbox::Bundling;
 use violet_client::wire::batch::request_pieces::Piece;
+use violet_core::outbox::Bundling;
 
 #[test]
 fn the_writes_and_forwards_of_a_batch_share_one_datagram_per_member() {

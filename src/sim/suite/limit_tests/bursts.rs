@@ -1,8 +1,8 @@
 //! Lost GSO bursts, to members and to clients.
 
 use super::*;
-use crate::world::in_bursts;
 use violet_client::wire::batch::{pieces::limited_read_id, split_reply_id};
+use violet_sim::world::in_bursts;
 
 fn put_long(number: u128, key: Key) -> Vec<u8> {
     request(number, Operation::Put { key, value: Value { bytes: &[7; 3_000], version: 0 } })

@@ -2,7 +2,7 @@
 
 use super::batches::{batch, statuses_in};
 use super::*;
-use crate::disk::{Harm, Spot};
+use violet_sim::disk::{Harm, Spot};
 
 const REPAIRED_WITHIN: Duration = Duration::from_secs(45);
 

@@ -106,7 +106,7 @@ fn a_newcomer_logs_the_sessions() {
 #[test]
 fn a_release_without_sessions_joins_once_the_freed_records_have_expired() {
     let join_old = |world: &mut World| {
-        world.hosts[3].frame_versions = crate::release::Release::OLD.frame_versions();
+        world.hosts[3].frame_versions = violet_sim::faults::release::Release::OLD.frame_versions();
         join(world);
     };
     assert!(!repeats_after(STRICT, Bugs::default(), join_old));

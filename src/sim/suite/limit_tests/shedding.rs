@@ -9,7 +9,7 @@ impl Cluster {
         for _ in 0..10 * seconds {
             let received_at = self.0.now.as_nanos() - 250_000_000;
             let (now, bytes) = (self.0.now, &put(received_at.into(), key_of("k")));
-            let received_at = crate::time::Instant::from_nanos(received_at);
+            let received_at = violet_base::time::Instant::from_nanos(received_at);
             let datagram = Datagram { from: CLIENT, to: OwnAddress::default(), received_at, bytes };
             let sent = self.capture(0, |node, outbox| node.handle(now, &datagram, outbox));
             self.deliver(self.0.hosts[0].address, sent);

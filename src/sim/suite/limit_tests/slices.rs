@@ -2,7 +2,7 @@
 
 use super::batches::{batch, puts, statuses_in};
 use super::*;
-use crate::peer::message::batched::ENTRY_BYTES_MAX;
+use violet_base::peer::message::batched::ENTRY_BYTES_MAX;
 use violet_client::wire::item::CONFLICT;
 
 fn gets(keys: &[Key]) -> Vec<u8> {
@@ -151,7 +151,7 @@ fn a_group_finds_a_value_that_only_one_replica_has() {
 
 #[test]
 fn a_witness_gives_a_group_no_result_for_the_awaited_key() {
-    use crate::peer::message::batched::{Finding, ReadResult};
+    use violet_base::peer::message::batched::{Finding, ReadResult};
     let mut cluster = Cluster::new(2, UNPROVEN);
     let (key, version) =
         (cluster.key_coordinated_by(1), Version { time: cluster.0.now.as_nanos(), writer: 1 });

@@ -1,14 +1,14 @@
 //! Client streams and size-capped reads: the two ways for a value that does not fit a packet.
 
 use super::*;
-use crate::host::CLIENT_KEY;
-use crate::memcached::{BufferAllowance, Connection, Context, Options};
-use crate::peer::RETIRED_REPLIES_SINCE;
+use violet_base::peer::RETIRED_REPLIES_SINCE;
 use violet_client::wire::batch::{self, pieces};
 use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use violet_client::wire::session::NOT_PROTOBUF;
 use violet_client::wire::stream::{self, GREETING_BYTES, IDLE_MAX, KEPT_MAX, Signer};
 use violet_client::{AccessKey, Refusal};
+use violet_core::memcached::{BufferAllowance, Connection, Context, Options};
+use violet_sim::world::host::CLIENT_KEY;
 
 const KEYED: &[(&str, &str)] = &[("format", "2"), ("client-key-file", "simulated")];
 const LONG_WINDOW: &[(&str, &str)] = &[("reply-window-ms", "30000")];

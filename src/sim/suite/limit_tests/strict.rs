@@ -1,12 +1,12 @@
 //! The limits of strict mode.
 
 use super::{CLIENT, Cluster, messages, put, request, status};
-use crate::metrics::Metric;
-use crate::peer::Message;
-use crate::requests::strict::message::{Body, Request};
-use crate::script::play;
-use crate::time::Duration;
+use violet_base::metrics::Metric;
+use violet_base::peer::Message;
+use violet_base::time::Duration;
 use violet_client::{Operation, Status, Value};
+use violet_core::requests::strict::message::{Body, Request};
+use violet_sim::runs::script::play;
 
 fn cluster(nodes: usize, settings: &[(&str, &str)]) -> Cluster {
     Cluster::new(nodes, &[settings, &[("consistency", "strict"), ("data", "yes")]].concat())

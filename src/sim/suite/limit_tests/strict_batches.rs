@@ -2,8 +2,8 @@
 
 use super::batches::{batch, puts, statuses_in};
 use super::*;
-use crate::peer::JOINED_BYTES_MAX;
-use crate::requests::strict::message::{Body, Bundled, Check};
+use violet_base::peer::JOINED_BYTES_MAX;
+use violet_core::requests::strict::message::{Body, Bundled, Check};
 
 fn gets(first: u128, keys: &[Key]) -> Vec<u8> {
     batch((first..).zip(keys).map(|(number, key)| request(number, Operation::Get { key: *key })))
@@ -74,7 +74,7 @@ fn a_batch_with_backups_takes_one_round() {
 #[test]
 fn an_older_release_gets_neither_bundles_nor_checks() {
     let mut cluster = Cluster::with_plans(vec![Cluster::plan(STRICT, Bugs::default()); 4], 3);
-    cluster.0.hosts[3].frame_versions = crate::release::Release::OLD.frame_versions();
+    cluster.0.hosts[3].frame_versions = violet_sim::faults::release::Release::OLD.frame_versions();
     cluster.0.join(3, 0);
     cluster.0.run_for(Duration::from_secs(14));
     let (keys, old) = (cluster.preload(64, 1), cluster.0.hosts[3].address);

@@ -1,10 +1,10 @@
 //! Leases, stale items, get-and-touch, and the other meta flags that need more than an ordinary item command.
 
 use super::*;
-use crate::outbox::Datagram;
-use crate::peer::LEASES_SINCE;
+use violet_base::peer::LEASES_SINCE;
 use violet_client::wire::item::{Command, Verb};
 use violet_client::{Format, MessageId};
+use violet_core::outbox::Datagram;
 
 const MODES: [&str; 6] =
     ["", "replicas=1", "write-rule=one", "data=yes values=disk durability=sync", STRICT, BACKUPS];

@@ -1,7 +1,7 @@
 //! What commands cost when every RTT is 200 ms.
 
 use super::*;
-use crate::metrics::traffic::FrameKind;
+use violet_base::metrics::traffic::FrameKind;
 use violet_client::wire::item::key_of;
 
 const RTT_MS: u128 = 200;

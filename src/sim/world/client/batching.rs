@@ -4,11 +4,12 @@
 
 use super::key_of;
 use crate::world::host::Host;
-use violet_client::wire::batch::pieces::Reassembly;
-use violet_client::wire::batch::request_pieces::Piece;
-use violet_client::wire::batch::{self, Batch, REPLY_DATAGRAM_BYTES_MIN};
-use violet_client::{Format, Key, MessageId, Operation, Request, Value, wire};
+use violet_client::wire;
 use violet_link::Rng;
+use violet_wire::batch::pieces::Reassembly;
+use violet_wire::batch::request_pieces::Piece;
+use violet_wire::batch::{self, Batch, REPLY_DATAGRAM_BYTES_MIN};
+use violet_wire::{Format, Key, MessageId, Operation, Request, Value};
 
 /// The first eight bytes of the ID of a batch, and of a filler request.
 const BATCH_MARK: [u8; 8] = [0xba; 8];

@@ -3,11 +3,11 @@
 use super::keeper::{LOOK_EVERY, SYNC_MAX, WRITE_MAX};
 use super::thread::Thread;
 use super::{DiskState, Host, Stepped};
-use crate::backup::store::{Lane, Task};
-use crate::log::Outcome;
-use crate::node::Node;
 use crate::segment_disk::SegmentDisk;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
+use violet_core::node::Node;
+use violet_store::backup::store::{Lane, Task};
+use violet_store::log::Outcome;
 
 const LANES: [Lane; 2] = [Lane::Write, Lane::Sync];
 /// The disk's space is measured this often.

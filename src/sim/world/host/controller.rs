@@ -4,12 +4,12 @@
 
 use super::thread::Queued;
 use super::{HANDLE_MAX, HANDLE_MIN, Host, Stepped, TICK_INTERVAL_MIN};
-use crate::control::Tick;
-use crate::ids::OwnAddress;
-use crate::metrics::Metric;
-use crate::outbox::Datagram;
-use crate::time::{Duration, Instant};
 use std::sync::Arc;
+use violet_base::ids::OwnAddress;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_core::control::Tick;
+use violet_core::outbox::Datagram;
 use violet_link::Rng;
 
 /// Preemptions per million steps that published a view, where races with the workers are most likely.

@@ -4,11 +4,11 @@
 
 use super::{Host, keeper};
 use crate::disk::{Disk, Harm, Spot};
-use crate::log::{Damage, Loaded, Log, RepairPlan, Scrubber, load};
-use crate::node::Boot;
-use crate::node::metadata::healing::has_other_copies;
-use crate::node::metadata::persisted_state::PersistedState;
-use crate::time::Instant;
+use violet_base::time::Instant;
+use violet_core::node::Boot;
+use violet_core::node::metadata::healing::has_other_copies;
+use violet_core::node::metadata::persisted_state::PersistedState;
+use violet_store::log::{Damage, Loaded, Log, RepairPlan, Scrubber, load};
 
 /// The scrub of a process, and its check of the files.
 #[derive(Debug, Default)]

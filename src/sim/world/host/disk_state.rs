@@ -1,7 +1,7 @@
 //! Faults of a whole disk that its process survives.
 
 use super::Host;
-use crate::time::Duration;
+use violet_base::time::Duration;
 
 /// Whether a disk does its tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

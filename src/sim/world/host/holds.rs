@@ -3,13 +3,13 @@
 //! Invariant: as in the server, a stopped thread keeps its outbox and its connection, and sends nothing until its handler ends.
 
 use super::Process;
-use crate::memcached::Connection;
-use crate::node::Node;
-use crate::outbox::Outbox;
-use crate::time::{Duration, Instant};
 use crate::world::coroutine::{Coroutine, Ran};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use violet_base::time::{Duration, Instant};
+use violet_core::memcached::Connection;
+use violet_core::node::Node;
+use violet_core::outbox::Outbox;
 
 /// Where a thread is to stop.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ impl Hold {
     pub fn check_build() -> Result<(), String> {
         const ADVICE: &str =
             "holding a thread needs a test build; 'make sim-build' makes target/debug/violet";
-        if crate::inject::IS_ENABLED { Ok(()) } else { Err(ADVICE.into()) }
+        if violet_base::inject::IS_ENABLED { Ok(()) } else { Err(ADVICE.into()) }
     }
 }
 

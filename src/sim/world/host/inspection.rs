@@ -1,14 +1,14 @@
 //! What the simulator sees of a node without asking it: what it holds, and what it counts.
 
 use super::Host;
-use crate::config::Config;
-use crate::ids::{MemberId, Version};
-use crate::metrics::Group;
-use crate::node::Admission;
-use crate::requests::strict::status::StrictStatus;
-use crate::time::Instant;
 use std::net::SocketAddr;
-use violet_client::Key;
+use violet_base::config::Config;
+use violet_base::ids::{MemberId, Version};
+use violet_base::metrics::Group;
+use violet_base::time::Instant;
+use violet_core::node::Admission;
+use violet_core::requests::strict::status::StrictStatus;
+use violet_wire::Key;
 
 /// The loss ledger and the status of one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,7 +150,8 @@ impl Host {
     pub fn alive(&self) -> Vec<SocketAddr> {
         let Some(process) = &self.process else { return Vec::new() };
         let view = process.node.view();
-        let alive = view.members().iter().filter(|member| member.state == crate::cluster::MemberState::Alive);
+        let alive =
+            view.members().iter().filter(|member| member.state == violet_core::cluster::MemberState::Alive);
         alive.map(|member| member.address).collect()
     }
 

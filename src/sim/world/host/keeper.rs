@@ -3,16 +3,16 @@
 use super::damage::{Scrub, repair};
 use super::thread::Thread;
 use super::{Host, Stepped};
-use crate::cluster::placement::key_hash;
 use crate::disk::Disk;
-use crate::ids::Version;
-use crate::log::{Damage, Entry, Log, Task, load};
-use crate::node::Node;
-use crate::node::disk::{DiskPlane, Inline, Start};
-use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_base::time::{Duration, Instant};
+use violet_core::cluster::placement::key_hash;
+use violet_core::node::Node;
+use violet_core::node::disk::{DiskPlane, Inline, Start};
+use violet_store::log::{Damage, Entry, Log, Task, load};
+use violet_wire::Key;
 
 /// The memory budget for log entries that have not been written to disk yet.
 pub const LOG_BYTES: usize = 4 << 20;

@@ -3,14 +3,14 @@
 //! Until it ends, the machine counts as [down](super::State::Down) and sends only heartbeats. The log is read at the end.
 
 use super::Host;
-use crate::control::heartbeat::Heartbeat;
-use crate::control::id_negotiation::Refusal;
-use crate::node::Boot;
-use crate::node::Identity;
-use crate::node::metadata::persisted_state::PersistedState;
-use crate::peer::HEARTBEATS_SINCE;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
+use violet_base::peer::HEARTBEATS_SINCE;
+use violet_base::time::{Duration, Instant};
+use violet_core::control::heartbeat::Heartbeat;
+use violet_core::control::id_negotiation::Refusal;
+use violet_core::node::Boot;
+use violet_core::node::Identity;
+use violet_core::node::metadata::persisted_state::PersistedState;
 
 /// The time that one replay window takes.
 pub const REPLAY_STEP: Duration = Duration::from_millis(50);

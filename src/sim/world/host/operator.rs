@@ -1,10 +1,10 @@
 //! What an operator does to a machine: backup, restore, and changes of its address, clock and settings.
 
 use super::{Host, State, keeper};
-use crate::config::{Config, Setting};
 use crate::disk::Disk;
-use crate::time::Instant;
 use std::net::SocketAddr;
+use violet_base::config::{Config, Setting};
+use violet_base::time::Instant;
 
 impl Host {
     /// Begins a graceful shutdown of its process.

@@ -4,9 +4,9 @@
 //! slot reuse can therefore fall before, between or after the two.
 
 use super::Host;
-use crate::log::Slots;
-use crate::outbox::ColdRead;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
+use violet_core::outbox::ColdRead;
+use violet_store::log::Slots;
 
 /// What each half of a read takes on a healthy disk, at most.
 const READ_MAX: Duration = Duration::from_micros(200);
@@ -63,7 +63,7 @@ impl Host {
     }
 
     /// Garbles a key's value on the disk, under the running process. Returns whether the value is only there.
-    pub fn damage_value(&mut self, key: &violet_client::Key) -> bool {
+    pub fn damage_value(&mut self, key: &violet_wire::Key) -> bool {
         let node = self.process.as_ref().map(|process| &process.node);
         let cold = node.and_then(|node| node.replica().cold(node.view().partition_of(key.as_bytes()), key));
         cold.inspect(|cold| self.disk.garble(cold.entry.slot, cold.offset(key))).is_some()

@@ -1,9 +1,9 @@
 //! The receive queues and the scheduling state of a simulated thread.
 
 use super::{DATAGRAM_OVERHEAD_BYTES, QUEUE_BYTES_MAX};
-use crate::time::Instant;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use violet_base::time::Instant;
 
 #[derive(Debug)]
 pub(super) struct Queued {

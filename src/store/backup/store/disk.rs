@@ -7,9 +7,9 @@ use crate::backup::Name;
 use crate::backup::message::Ack;
 use crate::backup::segment::{CHUNK_HEAD_BYTES, end_mark};
 use crate::log::Outcome;
-use crate::time::{Duration, Instant};
 use bytes::Bytes;
 use std::ops::Bound::{Excluded, Unbounded};
+use violet_base::time::{Duration, Instant};
 
 /// A full disk is tried again after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -7,10 +7,10 @@ use super::damage::PIECE_BYTES;
 use super::{Cause, Store, read_valid_until};
 use crate::backup::segment::{CHUNK_HEAD_BYTES, end_mark};
 use crate::backup::{Name, ReadCopy};
-use crate::time::{Duration, Instant};
 use std::io::ErrorKind;
 use std::ops::Bound::{Included, Unbounded};
 use std::ops::Range;
+use violet_base::time::{Duration, Instant};
 
 /// The pause between two passes.
 const PASS_PAUSE: Duration = Duration::from_secs(5);

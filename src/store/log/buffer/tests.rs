@@ -1,9 +1,9 @@
 //! Tests of the order and the offsets of buffered entries.
 
 use super::*;
-use crate::ids::{Form, RequestKey, Version};
 use crate::log::reservation::AHEAD_BYTES_MAX;
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_wire::{Key, Value};
 
 #[test]
 fn written_buffers_are_reused_up_to_the_limit() {

@@ -9,7 +9,7 @@
 //! data, whichever is more.
 
 use super::{EPOCH_SHARE, Geometry, Pressure, SPARE_SHARE, SPARE_SLOTS, Writer};
-use crate::time::Instant;
+use violet_base::time::Instant;
 
 /// The fraction (1/n) of a segment that is kept free for buffered writes, beyond the room to copy the oldest epoch.
 /// While that room exists, this much new garbage also starts a compaction pass.

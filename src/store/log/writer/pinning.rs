@@ -5,8 +5,8 @@
 use super::{Log, Writer};
 use crate::log::PinnedLog;
 use crate::log::pins::{PIN_IDLE_MAX, Pin, State};
-use crate::time::Instant;
 use std::sync::Arc;
+use violet_base::time::Instant;
 
 impl Writer {
     /// Grants and expires pins. No task may be queued, so that every batch before `at` is in its slot. In sync mode
@@ -55,7 +55,7 @@ impl Writer {
 
     /// Injects those of a simulated node's bugs that concern pins.
     #[must_use]
-    pub fn with_pin_bugs(mut self, bugs: crate::inject::Bugs) -> Self {
+    pub fn with_pin_bugs(mut self, bugs: violet_base::inject::Bugs) -> Self {
         self.bugs.pinned_slots_are_reused = bugs.pinned_slots_are_reused;
         self.bugs.pins_skip_buffered_entries = bugs.pins_skip_buffered_entries;
         self

@@ -6,7 +6,7 @@
 
 use super::{LOG_SHARE, Log, Task, Then, Writer};
 use crate::log::{PinnedLog, Pressure, Space};
-use crate::time::Instant;
+use violet_base::time::Instant;
 
 /// Garbage below one part in this many of the live data is not worth a pass, even on a full disk.
 const GARBAGE_SHARE: usize = 256;

@@ -6,9 +6,9 @@
 use super::{Log, MAKE_SLOT_RETRY_AFTER, Task, Then, Writer, may_begin};
 use crate::log::Integrity;
 use crate::log::format::{PAGE_BYTES, RECREATED_MAGIC};
-use crate::time::Instant;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
+use violet_base::time::Instant;
 
 /// Padding can make the copy of records larger than their entries by this fraction (1/n).
 const PADDING_SHARE: usize = 8;

@@ -7,7 +7,7 @@
 
 use super::{Log, Outcome, Task, Then, Writer};
 use crate::log::Pressure;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// Pause between attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

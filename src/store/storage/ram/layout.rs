@@ -14,14 +14,14 @@
 
 use super::min_tree::NEVER;
 use super::pool::PAGE_BYTES;
-use crate::ids::{Form, Version};
 use crate::log::EPOCHS_MAX;
 use crate::storage::Tombstone;
 use crate::storage::siblings::SET_BYTES_MAX;
 use crate::storage::{Meta, Record};
-use violet_client::Key;
-use violet_client::members::item::{self, Item};
-use violet_client::wire::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use violet_base::ids::{Form, Version};
+use violet_wire::Key;
+use violet_wire::bulk::item::{self, Item};
+use violet_wire::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Sizes and addresses are multiples of this.

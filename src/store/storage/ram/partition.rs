@@ -12,7 +12,7 @@ use super::tombstone_index::{Entry, TombstoneIndex};
 use crate::storage::cache_lines::prefetch;
 use crate::storage::digest::{Digest, leaf_of};
 use crate::storage::{PartitionSize, Tombstone};
-use violet_client::Key;
+use violet_wire::Key;
 
 /// How many records ahead a rehash prefetches.
 const REHASH_LOOKAHEAD: usize = 16;

@@ -13,12 +13,12 @@ pub(super) use page_table::{PageTable, SPARE_PAGES_MAX};
 
 use crate::storage::Budget;
 use crate::storage::chunks::{CHUNK_BYTES, Chunks};
-use crate::sync::Mutex;
 use crossbeam_utils::CachePadded;
 use memmap2::MmapRaw;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
+use violet_base::sync::Mutex;
 
 /// Larger pages need more slack; smaller ones waste more at their end and lengthen the page tables.
 pub(super) const PAGE_BYTES: usize = 8_192;

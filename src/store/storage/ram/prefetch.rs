@@ -5,7 +5,7 @@
 
 use super::{Place, Ram, SHARDS_MAX, Shard};
 use crate::storage::{Intent, PREFETCH_KEYS_MAX};
-use violet_client::Key;
+use violet_wire::Key;
 
 /// A shard's number, and a bit mask of the batch positions whose keys belong to that shard.
 type Group = (usize, u64);

@@ -4,11 +4,11 @@
 //! they are needed, so that their cache misses overlap.
 
 use super::{FREED_MAX, Place, Ram, Shard};
-use crate::ids::Version;
 use crate::log::{Entry, Location, SegmentBytes};
 use crate::storage::cache_lines::prefetch;
 use crate::storage::{Logged, Record, Written};
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_wire::Key;
 
 /// Entries that are prefetched together; two groups fit the L1 cache.
 const GROUP_ENTRIES: usize = 16;

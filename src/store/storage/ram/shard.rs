@@ -18,7 +18,6 @@ use super::pool::Pool;
 use super::promises::Promises;
 use super::slabs::Slabs;
 use super::{KeyHasher, Place};
-use crate::ids::Version;
 use crate::log::{Entry, Log};
 use crate::storage::cache_lines::prefetch;
 use crate::storage::digest::Digest;
@@ -27,7 +26,8 @@ use crate::storage::{Meta, PartitionSize, Record, Tombstone, Usage};
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_wire::Key;
 
 /// The most tombstone index entries that one sweep of one shard examines.
 pub(super) const SWEEP_MAX: usize = 256;

@@ -18,7 +18,7 @@ use crate::storage::cache_lines::prefetch;
 use std::iter::StepBy;
 use std::ops::Range;
 use std::sync::Arc;
-use violet_client::Key;
+use violet_wire::Key;
 
 const HEAD_CLASSES: usize = (HEAD_BYTES_MAX - HEAD_BYTES_MIN) / UNIT_BYTES + 1;
 const CLASSES: usize = HEAD_CLASSES + (PAGE_BYTES / PIECE_BYTES_MIN).ilog2() as usize + 1;

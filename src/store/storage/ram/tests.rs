@@ -19,7 +19,7 @@ use crate::storage::siblings::{CausalContext, Dot, Siblings};
 use crate::storage::{Budget, Existing, Intent};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use violet_client::Value;
+use violet_wire::Value;
 
 const PARTITIONS: u16 = 64;
 

@@ -12,7 +12,6 @@
 use super::pool::Limit;
 use super::shard::Totals;
 use super::{Ram, limit};
-use crate::ids::{RequestKey, Version};
 use crate::log::{Location, SegmentBytes, Space};
 use crate::storage::digest::Digest;
 use crate::storage::retained::RetainedTombstones;
@@ -21,11 +20,12 @@ use crate::storage::{
     Budget, Change, ColdValue, Cursor, Engine, Expired, Intent, Logged, Meta, PageId, PartitionSize,
     Precondition, Record, Scan, Tombstone, Usage, Visitor, Written,
 };
-use crate::sync::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
-use violet_client::Key;
-use violet_client::wire::KEY_BYTES_MAX;
+use violet_base::ids::{RequestKey, Version};
+use violet_base::sync::Mutex;
+use violet_wire::KEY_BYTES_MAX;
+use violet_wire::Key;
 
 /// Hot values keep one part in this many of the memory, however much hints and the reply cache want.
 const CACHE_SHARE_MIN: usize = 16;

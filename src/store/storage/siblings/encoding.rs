@@ -1,8 +1,8 @@
 //! The encoding of sibling sets and causal contexts, in storage and on the wire.
 
 use super::{CausalContext, DOT_BYTES, Dot, SET_BYTES_MAX, Siblings, WRITERS_MAX, Writers, Written};
-use crate::sorted::{VecMap, VecSet};
-use violet_client::wire::VALUE_BYTES_MAX;
+use violet_base::sorted::{VecMap, VecSet};
+use violet_wire::VALUE_BYTES_MAX;
 
 const LAYOUT: u8 = 2;
 pub(super) const CONTEXT_OF_READ: u8 = 1;
@@ -31,7 +31,7 @@ impl CausalContext {
     }
 
     /// Appends the bytes to hand to a client, at most
-    /// [`CONTEXT_BYTES_MAX`](violet_client::wire::siblings::CONTEXT_BYTES_MAX).
+    /// [`CONTEXT_BYTES_MAX`](violet_wire::siblings::CONTEXT_BYTES_MAX).
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self.own {
             Some(own) => {

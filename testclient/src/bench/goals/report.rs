@@ -7,7 +7,7 @@ use violet_results::table::Table;
 use super::outcome::{Outcome, Summary, series, series_names};
 use super::rows::{Goal, Method};
 use super::sample::Sample;
-use crate::report::Preamble;
+use violet_measure::report::Preamble;
 
 /// A complete run.
 #[derive(Serialize)]

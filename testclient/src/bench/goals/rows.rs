@@ -6,8 +6,8 @@ use violet_client::Format;
 
 pub use crate::servers::client_loads::CLIENTS;
 use crate::servers::client_loads::{ClientLoad, Encrypted, Interface};
-use crate::workload::KeyOrder;
 use violet_measure::load::IdKind;
+use violet_measure::workload::KeyOrder;
 
 /// The skew of the storage rows.
 pub const ZIPF: KeyOrder = KeyOrder::Zipf { theta: 0.99 };

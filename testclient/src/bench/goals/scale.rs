@@ -23,8 +23,8 @@ use crate::bench::counters::Counters;
 use crate::bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, workload};
 use crate::bench::subjects::{self, PORTS, Running, Sharding};
 use crate::flame::take::store_keys;
-use crate::interrupt::Stop;
 use crate::servers::own::OwnCluster;
+use violet_measure::interrupt::Stop;
 use violet_measure::load::steady::{Entry, Steady};
 use violet_measure::load::{IdKind, Signals};
 

@@ -16,8 +16,8 @@ use super::runner::Runner;
 use super::sample::{self, VIOLET};
 use super::strict::{STRICT, await_complete_chains};
 use crate::bench::subjects::PORTS;
-use crate::interrupt::Stop;
 use crate::servers::own::{Home, OwnCluster};
+use violet_measure::interrupt::Stop;
 
 const CONNECTIONS: usize = 12;
 const DEPTH: usize = 32;

@@ -22,7 +22,7 @@ use violet_measure::bench::{KEY_BYTES, Pinning};
 use super::outcome::{Measured, Outcome, skip};
 use super::rows::{CLIENTS, Row, Storage};
 use super::runner::Runner;
-use crate::interrupt::Stop;
+use violet_measure::interrupt::Stop;
 use violet_measure::load::IdKind;
 
 use crate::servers::own::{Home, OwnCluster};

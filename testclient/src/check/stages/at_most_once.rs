@@ -11,7 +11,7 @@ use violet_client::{Key, Operation, Status, Value};
 
 use super::keys;
 use crate::session::cluster::{Cluster, Finding, Packet, StageResult, fail, precondition};
-use crate::values::Sizes;
+use violet_measure::values::Sizes;
 
 /// How many times a case is repeated, each time with random servers.
 const ROUNDS: usize = 4;
@@ -241,7 +241,7 @@ pub fn id_reuse(cluster: &mut Cluster) -> StageResult {
         let put = |key, bytes| Operation::Put { key, value: Value { bytes, version: 1 } };
         let one = cluster.packet(put(first, b"one"));
         let mut two = cluster.packet(put(second, b"two"));
-        crate::raw_datagram::replace_id(cluster.format, one.id, &mut two.bytes);
+        violet_measure::raw_datagram::replace_id(cluster.format, one.id, &mut two.bytes);
         two.id = one.id;
         let socket = cluster.socket()?;
         let via = cluster.any();

@@ -2,9 +2,9 @@
 
 use violet_client::{Format, Operation, Status};
 
-use crate::raw_datagram::replace_id;
 use crate::session::cluster::{Cluster, Finding, StageResult};
 use crate::session::watch::has_high_checksum;
+use violet_measure::raw_datagram::replace_id;
 
 /// The rounds of `through_random`: enough for front end and coordinator to differ often.
 const RANDOM_ROUNDS: usize = 8;

@@ -13,8 +13,8 @@ use crate::session::cluster::{Cluster, Finding, StageResult, fail, precondition}
 use crate::session::judge::writes::{self, Via};
 use crate::session::judge::{Asked, Judge, Observations, OperationKind};
 use crate::session::watch;
-use crate::values::Sizes;
 use violet_measure::load::{Call, End};
+use violet_measure::values::Sizes;
 
 const VALUE_BYTES: usize = 10_000;
 const CLIENTS: usize = 64;

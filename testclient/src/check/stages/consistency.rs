@@ -9,9 +9,9 @@ use super::{keys, wipeout};
 use crate::session::cluster::{Cluster, Finding, StageResult, precondition};
 use crate::session::judge::{Asked, Judge, Observations, OperationKind};
 use crate::session::watch::{Ticket, Watch};
-use crate::tally::Tally;
-use crate::values::{Random, Sizes};
 use violet_measure::load::{self, Ask, Call, End, Plan, Signals, Unmatched, Verdict, Workload};
+use violet_measure::tally::Tally;
+use violet_measure::values::{Random, Sizes};
 
 /// Clients of `read_your_writes`.
 const READERS: usize = 16;

@@ -5,8 +5,8 @@
 
 use violet_client::{Key, MessageId, Operation, Status, Value};
 
-use crate::raw_datagram::replace_id;
 use crate::session::cluster::{Cluster, Finding, Packet, StageResult, fail};
+use violet_measure::raw_datagram::replace_id;
 
 /// Requests with different IDs are all executed, however similar the IDs or the payloads are.
 pub fn distinct_ids(cluster: &mut Cluster) -> StageResult {

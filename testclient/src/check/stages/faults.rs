@@ -14,8 +14,8 @@ use crate::session::cluster::{Cluster, Finding, StageResult, fail, precondition}
 use crate::session::judge::Judge;
 use crate::session::judge::traffic::{Kind, Traffic};
 use crate::settings::KillMode;
-use crate::values::Sizes;
 use violet_measure::load::Plan;
+use violet_measure::values::Sizes;
 
 const CLIENTS: usize = 8;
 const KEYS: u64 = 480;

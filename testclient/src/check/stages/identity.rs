@@ -9,11 +9,11 @@ use violet_cli_support::process;
 use violet_client::wire::decode_response;
 use violet_client::{Format, Operation, Reply, Status, Value};
 
-use crate::machine;
-use crate::raw_datagram;
 use crate::session::cluster::{Cluster, Finding, Packet, StageResult, fail};
 use crate::session::watch::{self, BadReply};
 use violet_measure::load::{Ask, Call};
+use violet_measure::machine;
+use violet_measure::raw_datagram;
 
 /// How long to wait for a reply, and then for a duplicate.
 const PATIENCE: Duration = Duration::from_secs(1);

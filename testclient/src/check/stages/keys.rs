@@ -9,7 +9,7 @@ use crate::session::cluster::{Cluster, Finding, StageResult, fail};
 use crate::session::judge::reads::{self, Pair};
 use crate::session::judge::writes::{self, Via};
 use crate::session::judge::{Judge, KeySet, Observations, OperationKind};
-use crate::values::Sizes;
+use violet_measure::values::Sizes;
 
 /// `count` keys that no other stage uses, and no other run.
 pub fn fresh(cluster: &mut Cluster, count: u64, sizes: Sizes) -> Judge {

@@ -3,8 +3,8 @@
 use violet_client::{Format, Operation, Status, Value};
 
 use super::key_identity;
-use crate::raw_datagram::Field;
 use crate::session::cluster::{Cluster, Packet, StageResult, fail};
+use violet_measure::raw_datagram::Field;
 
 /// The command number of PUT.
 pub const PUT: u32 = 1;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use violet_client::wire::{Accept, decode_request, decode_response};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status, Value};
 
-use crate::raw_datagram::{self, Field};
 use crate::session::cluster::{Cluster, Finding, StageResult, fail};
 use crate::session::watch::{Awaited, BadReply};
+use violet_measure::raw_datagram::{self, Field};
 
 /// How long to wait for a reply that is not expected.
 const SILENCE: Duration = Duration::from_millis(200);

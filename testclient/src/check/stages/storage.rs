@@ -4,7 +4,7 @@ use super::keys;
 use crate::session::cluster::{Cluster, Finding, StageResult, precondition};
 use crate::session::judge::writes::{self, Via};
 use crate::session::judge::{Judge, OperationKind};
-use crate::values::Sizes;
+use violet_measure::values::Sizes;
 
 /// More than the fault and WIPEOUT stages store.
 const KEYS: u64 = 500;

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use violet_client::{Operation, Status};
 
 use super::{keys, storage};
-use crate::batch;
 use crate::session::cluster::{Cluster, Finding, StageResult, fail, precondition};
 use crate::session::watch;
-use crate::values::Sizes;
+use violet_measure::batch;
 use violet_measure::load::{Ask, Call};
+use violet_measure::values::Sizes;
 
 const KEYS: u64 = 300;
 /// The times after a WIPEOUT at which to check that repair has not resurrected keys.

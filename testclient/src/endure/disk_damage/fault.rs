@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::files::{self, CHUNK_HEAD_BYTES};
-use crate::values::Random;
+use violet_measure::values::Random;
 
 /// The state of the cluster when the file changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use violet_client::{Client, Error};
 
-use crate::values::Random;
+use violet_measure::values::Random;
 
 /// The longest value of a sealed protobuf PUT at MTU 1280. Its peer frames are longer than the MTU.
 const VALUE_BYTES_MAX: u64 = 1_130;

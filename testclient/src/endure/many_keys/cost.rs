@@ -6,7 +6,7 @@ use violet_cli_support::process::{self, Status};
 use violet_client::members::questions::DIGEST_LEAVES;
 
 use crate::servers::nodes::Nodes;
-use crate::workload::dataset::PAYLOAD_BYTES;
+use violet_measure::workload::dataset::PAYLOAD_BYTES;
 
 /// Bytes in a mebibyte.
 pub const MIB: f64 = 1_048_576.0;

@@ -17,7 +17,7 @@ use crate::endure::trial::Trial;
 use crate::servers::health::Account;
 use crate::servers::scratch::Scratch;
 use crate::session::cluster::{Finding, StageResult};
-use crate::workload::dataset::Dataset;
+use violet_measure::workload::dataset::Dataset;
 
 /// The interval between samples.
 const POLL: Duration = Duration::from_millis(100);

@@ -15,12 +15,12 @@ use violet_cli_support::text;
 
 use super::clock;
 use super::message::{FromAgent, PROTOCOL, ToAgent, receive, receive_up_to, send};
-use crate::interrupt::Stop;
 use crate::load::host::{self, this_machine};
-use crate::machine::Ticks;
 use crate::plan::orders::own::OwnLoader;
 use crate::plan::orders::{CheckOrder, Loader};
+use violet_measure::interrupt::Stop;
 use violet_measure::load::PhaseProgress;
+use violet_measure::machine::Ticks;
 use violet_results::result::Machine;
 
 /// The read timeout of the handshake, and the write timeout of the connection.

@@ -10,9 +10,9 @@ use super::clock::{self, CLOCK_SAMPLES, Offset, RoundTrip};
 use super::merge::merge;
 use super::message::{FromAgent, PROTOCOL, ToAgent, receive, send};
 use super::share::share;
-use crate::interrupt::Stop;
 use crate::plan::orders::{CheckOrder, Checked, Loader, Order, Work};
 use anyhow::{Context, Result, anyhow, bail};
+use violet_measure::interrupt::Stop;
 use violet_measure::load::PhaseProgress;
 use violet_results::result::{Machine, Phase};
 

@@ -1,7 +1,7 @@
 //! Splits a load phase among agents.
 
 use crate::plan::orders::{Order, Work};
-use crate::values::Random;
+use violet_measure::values::Random;
 use violet_results::result::Loop;
 
 /// One agent's share of `order`, or `None` if it gets no keys or clients. Its index `turn` among the `present` agents
@@ -38,8 +38,8 @@ pub fn share(order: &Order, turn: usize, present: usize, place: usize, all: usiz
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::names::Mark;
     use crate::plan::orders::settings::Settings;
+    use violet_measure::names::Mark;
     use violet_results::fake;
 
     /// A short phase of these clients, or of an open loop.

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use super::message::{FromAgent, ToAgent, receive, send};
 use super::pool::{AgentPool, HANDSHAKE_TIMEOUT, LOOK, hear};
-use crate::interrupt::Stop;
 use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::{Context, Result, anyhow};
+use violet_measure::interrupt::Stop;
 use violet_results::result::Machine;
 
 /// An agent that runs stages counts as lost after this long without a message. Filling a cluster takes minutes.

@@ -10,13 +10,13 @@ use anyhow::{Result, anyhow, bail};
 use violet_client::Format;
 
 use super::{CheckOrder, Checked, Loader, Order, Work, stages};
-use crate::batch;
-use crate::grid::{self, GridPlan};
-use crate::interrupt::Stop;
-use crate::names::KeyNames;
-use crate::values::{Contents, Random};
-use crate::workload::{KeyOrder, Keys, Route, Target};
+use violet_measure::batch;
+use violet_measure::grid::{self, GridPlan};
+use violet_measure::interrupt::Stop;
 use violet_measure::load::{self, Observer, PhasePlan, PhaseProgress};
+use violet_measure::names::KeyNames;
+use violet_measure::values::{Contents, Random};
+use violet_measure::workload::{KeyOrder, Keys, Route, Target};
 use violet_results::cell::{Asked, Cell};
 use violet_results::result::{Loop, Phase};
 

@@ -9,9 +9,9 @@ use violet_results::result::Arrivals;
 
 use violet_client::wire::batch::REQUESTS_MAX;
 
-use crate::names::{KEY_BYTES_MAX, KEY_BYTES_MIN};
-use crate::workload::{KeyOrder, Mix, Route, ValueBytes};
 use violet_measure::load::waits;
+use violet_measure::names::{KEY_BYTES_MAX, KEY_BYTES_MIN};
+use violet_measure::workload::{KeyOrder, Mix, Route, ValueBytes};
 
 /// The parameters of a load phase.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

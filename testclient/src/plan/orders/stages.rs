@@ -3,10 +3,10 @@
 use super::{CheckOrder, Checked};
 use crate::check::stages::{Runner, STAGES};
 use crate::check::{self, Sign};
-use crate::interrupt::Stop;
 use crate::session::cluster::Cluster;
 use crate::settings::{CheckArguments, CommonArguments, FormatChoice, KillMode, RunArguments};
 use anyhow::{Result, anyhow};
+use violet_measure::interrupt::Stop;
 use violet_measure::wiping::{WipeArguments, Wiping};
 
 /// Runs the stages of `order`, and reports the start and end of each to `tell`.

@@ -7,7 +7,7 @@ use violet_client::Status;
 use violet_measure::load::{Ask, Call, End, Verdict, Workload};
 
 use crate::session::judge::{Asked, Judge, Observations, OperationKind};
-use crate::values::Random;
+use violet_measure::values::Random;
 
 /// The workload of a pass.
 pub struct Pass<'a> {

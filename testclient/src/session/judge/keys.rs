@@ -2,8 +2,8 @@
 
 use violet_client::Key;
 
-use crate::names::KeyNames;
-use crate::values::{Contents, Random, Sizes};
+use violet_measure::names::KeyNames;
+use violet_measure::values::{Contents, Random, Sizes};
 
 /// A set of keys numbered from 0.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use violet_client::Status;
 
 use crate::session::cluster::{Finding, StageResult, fail};
-use crate::workload::Faults;
+use violet_measure::workload::Faults;
 
 /// A stage is undecided if more than this fraction of its reads time out or return an error.
 const UNANSWERED_SHARE_MAX: f64 = 0.1;
@@ -70,7 +70,7 @@ impl Observations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Fault;
+    use violet_measure::workload::Fault;
 
     #[test]
     fn faults_fail_and_silence_is_undecided() {

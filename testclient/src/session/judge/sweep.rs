@@ -106,7 +106,7 @@ mod tests {
     use super::super::writes::write_once;
     use super::super::{KeySet, OperationKind};
     use super::*;
-    use crate::values::{Random, Sizes};
+    use violet_measure::values::{Random, Sizes};
 
     const COUNT: u64 = 20;
 

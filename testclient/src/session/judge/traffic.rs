@@ -15,9 +15,9 @@ use anyhow::{Context, Result, anyhow, bail};
 use hdrhistogram::Histogram;
 
 use super::{Asked, Judge, OperationKind};
-use crate::tally::Tally;
-use crate::values::Random;
 use violet_measure::load::{self, Call, End, Plan, Signals, Verdict, Workload};
+use violet_measure::tally::Tally;
+use violet_measure::values::Random;
 
 /// The denominator of [`READ_SHARE`] and [`REMOVE_SHARE`].
 const SHARES: usize = 100;
@@ -208,8 +208,8 @@ mod tests {
     use super::super::planted::{Defect, Store};
     use super::super::{Fault, KeySet};
     use super::*;
-    use crate::values::Sizes;
     use violet_client::Format;
+    use violet_measure::values::Sizes;
 
     const REQUESTS: u64 = 3_000;
 

@@ -7,9 +7,9 @@ use violet_client::{Format, Status};
 
 use super::{Asked, Judge, Observations, OperationKind};
 use crate::session::watch;
-use crate::values::Random;
 use violet_measure::load::course_policy;
 use violet_measure::load::{Call, End};
+use violet_measure::values::Random;
 
 /// Parallel requests.
 const CLIENTS: usize = 16;

@@ -16,7 +16,7 @@ use violet_client::wire::{DATAGRAM_BYTES_MAX, decode_response, encode_request};
 use violet_client::{Format, Key, MessageId, Operation, Request, Status};
 
 use super::{Awaited, BadReply};
-use crate::values::Random;
+use violet_measure::values::Random;
 
 /// Time between two rounds of probes.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -10,10 +10,10 @@
 use crate::cluster::link::Link;
 use crate::cluster::link::payload::REPLY_PREFIX_BYTES;
 use crate::outbox::{Outbox, ReplyBurst};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The size of the host table. A host has one slot for short bursts and one for long ones; colliding hosts share slots.

@@ -9,15 +9,15 @@ use crate::cluster::link::Link;
 use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::cluster::link::sealing::count_frames;
 use crate::cluster::{Member, Turn};
-use crate::ids::MemberId;
 use crate::outbox::Lane;
-use crate::peer::message::answered::push_answered;
-use crate::peer::notice::Notice;
-use crate::peer::{BURST_PROBES_SINCE, Message};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use violet_base::ids::MemberId;
+use violet_base::peer::message::answered::push_answered;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{BURST_PROBES_SINCE, Message};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// The pause between two tests.
 const TEST_EVERY: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@
 //! reporting. So neither a crash nor packet loss confirms one.
 
 use crate::cluster::Member;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 /// After this many rounds without a test that passed, values that need TCP avoid the link.
 const DOUBTED_AFTER_ROUNDS: u32 = 2;

@@ -1,7 +1,7 @@
 //! When the log's backlog sheds writes: beside compaction, and with borrowed memory.
 
 use super::*;
-use crate::log::Loan;
+use violet_store::log::Loan;
 
 const MIB: usize = 1 << 20;
 

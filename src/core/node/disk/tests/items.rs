@@ -1,9 +1,9 @@
 //! Replay with expired items, in a cache, and with floors.
 
 use super::*;
-use crate::config::WhenFull;
 use crate::replica::floors::Floors;
-use violet_client::members::item::Item;
+use violet_base::config::WhenFull;
+use violet_wire::bulk::item::Item;
 
 const KEYS: usize = 1_500;
 
@@ -61,7 +61,7 @@ fn a_smaller_cache_evicts_its_oldest_keys() {
     let cache = Config { when_full: WhenFull::Evict, ..config(20) };
     let (mut disk, mut in_snapshot) = (filled(), 0);
     let (node, _) = start_with(&cache, &mut disk, at(5)).unwrap();
-    let Ok(_) = crate::log::salvage::<std::convert::Infallible>(&mut disk, &mut |entry| {
+    let Ok(_) = violet_store::log::salvage::<std::convert::Infallible>(&mut disk, &mut |entry| {
         in_snapshot += usize::from(matches!(node.replica.as_replayed(*entry), Entry::Record { .. }));
         Ok(())
     });
@@ -100,7 +100,7 @@ fn a_floor_without_a_scope_holds_until_a_merge_and_then_leaves_the_log() {
     (2..200).for_each(|seconds| run(&mut plane, &mut disk, at(seconds)));
 
     // An older release takes the highest floor that it finds.
-    let found = crate::log::salvage(&mut disk, &mut |entry| {
+    let found = violet_store::log::salvage(&mut disk, &mut |entry| {
         if *entry == (Entry::Floor { time: 20 }) { Err(()) } else { Ok(()) }
     });
     assert!(found.is_ok());

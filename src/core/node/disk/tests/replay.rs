@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::cluster::placement::key_hash;
-use crate::log::load;
-use crate::storage::Meta;
-use crate::storage::digest::Digest;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
+use violet_store::log::load;
+use violet_store::storage::Meta;
+use violet_store::storage::digest::Digest;
 
 /// A key's last entry.
 struct Expected {

@@ -11,20 +11,20 @@
 use super::Coordinator;
 use super::write_op::{Ack, Kind, Route, WriteOp};
 use crate::cluster::{HolderInfo, Turn};
-use crate::config::WriteRule;
-use crate::ids::{RequestKey, Token};
-use crate::metrics::Metric;
-use crate::metrics::times::Timer;
-use crate::peer::{Answered, CHAINS_SINCE, Message, Write};
 use crate::requests::op::Client;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::targets::TargetState;
-use crate::time::Duration;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_client::Status;
+use violet_base::config::WriteRule;
+use violet_base::ids::{RequestKey, Token};
+use violet_base::metrics::Metric;
+use violet_base::metrics::times::Timer;
+use violet_base::peer::{Answered, CHAINS_SINCE, Message, Write};
+use violet_base::time::Duration;
+use violet_wire::Status;
 
 /// The most replicas in a chain after the coordinator. A longer chain has higher latency than fan-out.
 const LENGTH_MAX: usize = 2;

@@ -18,9 +18,6 @@ use super::put::Start;
 use super::read_before_write::{Finding, RecordCheck};
 use super::reservation::Reservation;
 use crate::cluster::Turn;
-use crate::ids::{MemberId, RequestKey, Token};
-use crate::metrics::Metric;
-use crate::peer::{CompletionRecord, Message};
 use crate::replica::state::Candidacy;
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::available::arrival::{Arrival, WaitingOp};
@@ -29,10 +26,13 @@ use crate::requests::op::Op;
 use crate::requests::shared::answer::RETIRED;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::progress::Progress;
-use crate::sorted::CompactSort;
-use crate::time::{Duration, Instant};
-use violet_client::Status;
-use violet_client::wire::Format;
+use violet_base::ids::{MemberId, RequestKey, Token};
+use violet_base::metrics::Metric;
+use violet_base::peer::{CompletionRecord, Message};
+use violet_base::sorted::CompactSort;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Format;
+use violet_wire::Status;
 
 /// A mutation that waits for other members' completion records.
 #[derive(Clone, Debug)]

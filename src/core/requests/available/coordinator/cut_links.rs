@@ -5,9 +5,9 @@
 use super::Coordinator;
 use super::write_op::WriteOp;
 use crate::cluster::{HolderInfo, Holders, Turn};
-use crate::ids::Token;
-use crate::peer::Write;
 use crate::requests::shared::targets::{Target, TargetState};
+use violet_base::ids::Token;
+use violet_base::peer::Write;
 
 impl Coordinator {
     /// [`Self::send_writes`] for a value that needs TCP.

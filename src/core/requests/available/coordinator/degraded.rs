@@ -5,9 +5,9 @@
 use super::Coordinator;
 use super::write_op::Kind;
 use crate::cluster::{Holders, Turn};
-use crate::metrics::Metric;
-use crate::peer::{Fallback, GROUPED_HINTS_SINCE, Write};
 use crate::requests::shared::InlineVec;
+use violet_base::metrics::Metric;
+use violet_base::peer::{Fallback, GROUPED_HINTS_SINCE, Write};
 
 /// The holders of a grouped write while one of its replicas is unavailable.
 pub(super) struct Degraded {

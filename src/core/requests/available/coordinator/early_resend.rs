@@ -7,9 +7,9 @@ use super::write_op::{Route, WriteOp};
 use crate::cluster::Turn;
 use crate::cluster::link::SMALL_BYTES_MAX;
 use crate::cluster::link::retry::RESEND_MARGIN;
-use crate::ids::Token;
 use crate::requests::shared::pending::Disposition;
-use crate::time::{Duration, Instant};
+use violet_base::ids::Token;
+use violet_base::time::{Duration, Instant};
 
 impl Coordinator {
     /// The time on top of the link's timeout after which a write has probably been lost. It grows with the load.

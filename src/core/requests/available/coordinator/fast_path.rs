@@ -7,14 +7,14 @@ use super::Coordinator;
 use super::write_op::{Ack, WriteOp};
 use crate::cluster::link::SMALL_BYTES_MAX;
 use crate::cluster::{HolderInfo, Turn};
-use crate::ids::{MemberId, Token};
-use crate::peer::{FastPath, Message, WITNESSED_SETS_SINCE, Write};
 use crate::requests::available::mutation::sum_of;
 use crate::requests::op::Op;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::targets::Target;
-use crate::storage::Meta;
-use crate::time::Instant;
+use violet_base::ids::{MemberId, Token};
+use violet_base::peer::{FastPath, Message, WITNESSED_SETS_SINCE, Write};
+use violet_base::time::Instant;
+use violet_store::storage::Meta;
 
 impl Coordinator {
     /// Whether the front end's version is usable: nothing here is newer, both nodes see the same holders, none is low

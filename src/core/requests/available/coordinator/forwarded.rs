@@ -5,11 +5,6 @@
 use super::grouping::Grouping;
 use super::{Coordinator, siblings};
 use crate::cluster::Turn;
-use crate::config::BatchExecution;
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
-use crate::peer::message::batched::SlotEntry;
-use crate::peer::{FastPath, Message};
 use crate::replica::state::Candidacy;
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::Mutation;
@@ -20,10 +15,15 @@ use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::places_in;
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::replies::Replies;
-use crate::time::Duration;
-use violet_client::Status;
-use violet_client::wire::Accept;
-use violet_client::wire::item::Expiry;
+use violet_base::config::BatchExecution;
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_base::peer::message::batched::SlotEntry;
+use violet_base::peer::{FastPath, Message};
+use violet_base::time::Duration;
+use violet_wire::Accept;
+use violet_wire::Status;
+use violet_wire::item::Expiry;
 
 impl Coordinator {
     /// Handles [`Message::Forwards`].

@@ -12,20 +12,20 @@ use super::replicate::count_write;
 use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
 use crate::cluster::Turn;
 use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
-use crate::ids::{RequestKey, Token, Version};
-use crate::metrics::Metric;
-use crate::peer::{Fallback, GroupOutcome, Message};
 use crate::requests::op::Client;
 use crate::requests::shared::commit::GroupCommitted;
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::replies::Replies;
 use crate::requests::shared::targets::{GroupTarget, Target, TargetState};
-use crate::time::{Duration, Instant};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use violet_client::Key;
+use violet_base::ids::{RequestKey, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::{Fallback, GroupOutcome, Message};
+use violet_base::time::{Duration, Instant};
+use violet_wire::Key;
 
 /// Writes that are stored here and wait for their other replicas. Masks have a bit per write.
 #[derive(Clone, Debug)]

@@ -6,20 +6,20 @@
 use super::Coordinator;
 use super::write_op::Kind;
 use crate::cluster::Turn;
-use crate::ids::RequestKey;
-use crate::metrics::Metric;
-use crate::metrics::times::Timer;
-use crate::peer::message::batched::OutcomeEntry;
-use crate::peer::{BATCHES_SINCE, Message};
 use crate::requests::op::Client;
 use crate::requests::shared::commit::Committed;
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::replies::Replies;
 use crate::requests::shared::{InlineVec, RequestContext};
-use crate::time::Instant;
-use violet_client::Format;
-use violet_client::wire::session::SessionId;
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_base::metrics::times::Timer;
+use violet_base::peer::message::batched::OutcomeEntry;
+use violet_base::peer::{BATCHES_SINCE, Message};
+use violet_base::time::Instant;
+use violet_wire::Format;
+use violet_wire::session::SessionId;
 
 /// Collects the replies and outcomes of the mutations that one handler finishes.
 pub(super) struct GroupReplies {

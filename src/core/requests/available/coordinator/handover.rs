@@ -13,16 +13,16 @@ use super::Coordinator;
 use super::leadership::Permit;
 use crate::cluster::link::retry::Retry;
 use crate::cluster::{MemberState, Turn};
-use crate::ids::{MemberId, Token};
-use crate::metrics::Metric;
-use crate::peer::notice::Notice;
-use crate::peer::{HANDOVERS_SINCE, Message, PartitionSet};
 use crate::replica::state::Candidacy;
 use crate::requests::shared::deadline::Deadline;
-use crate::sorted::{VecMap, VecSet};
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use std::collections::BTreeMap;
+use violet_base::ids::{MemberId, Token};
+use violet_base::metrics::Metric;
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{HANDOVERS_SINCE, Message, PartitionSet};
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
 
 /// How often a handover checks whether writes have drained or a member has failed. A node that lags adds its delay.
 const POLL_EVERY: Duration = Duration::from_millis(3);

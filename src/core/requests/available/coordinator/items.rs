@@ -9,11 +9,11 @@
 use super::Coordinator;
 use super::write_op::{Counted, WriteOp};
 use crate::cluster::Turn;
-use crate::peer::Write;
 use crate::requests::available::mutation::Mutation;
 use crate::requests::op::{Change, is_conditional};
 use crate::requests::shared::items::encoded;
-use crate::time::Instant;
+use violet_base::peer::Write;
+use violet_base::time::Instant;
 
 impl Coordinator {
     /// Whether a mutation has a condition that this node's copy is not current enough for.

@@ -2,11 +2,11 @@
 //!
 //! Invariant: once [`Leaderships::release`] has reported a partition as drained, no write has or gets a permit for it.
 
-use crate::storage::cache_lines::prefetch_all;
-use crate::time::Instant;
 use crossbeam_utils::atomic::AtomicCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
+use violet_base::time::Instant;
+use violet_store::storage::cache_lines::prefetch_all;
 
 /// The leadership of each partition. Its reference count tells how many permits there are.
 #[derive(Debug)]

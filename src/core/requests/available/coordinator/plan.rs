@@ -12,15 +12,15 @@
 use super::Coordinator;
 use super::write_op::{Found, Kind, WriteOp};
 use crate::cluster::{HolderInfo, Turn};
-use crate::ids::Version;
-use crate::metrics::Metric;
-use crate::peer::FastPath;
 use crate::requests::available::mutation::Mutation;
 use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::store::Versioning;
-use crate::storage::Meta;
-use crate::time::{Duration, Instant};
-use violet_client::Status;
+use violet_base::ids::Version;
+use violet_base::metrics::Metric;
+use violet_base::peer::FastPath;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Meta;
+use violet_wire::Status;
 
 /// A record of this age has reached every serving replica, even under load.
 pub(super) const REMOVAL_KNOWN_AFTER: Duration = Duration::from_secs(5);

@@ -13,11 +13,6 @@ use super::reservation::Reservation;
 use super::write_op::{Ack, Found, Kind, Route, WriteOp};
 use super::{Admitted, Coordinator, siblings};
 use crate::cluster::{HolderInfo, Turn};
-use crate::config::WriteRule;
-use crate::ids::{Form, RequestKey, Token, Version};
-use crate::metrics::Metric;
-use crate::metrics::times::Timer;
-use crate::peer::{CompletionRecord, HANDOVERS_SINCE, Message, Write};
 use crate::replica::numbers::token_of;
 use crate::requests::available::admission::Verdict;
 use crate::requests::available::arrival::Arrival;
@@ -32,9 +27,14 @@ use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::progress::Progress;
 use crate::requests::shared::store::{Update, Versioning};
 use crate::requests::shared::targets::TargetState;
-use crate::storage::ColdValue;
-use crate::time::Instant;
-use violet_client::{Format, Response, Status};
+use violet_base::config::WriteRule;
+use violet_base::ids::{Form, RequestKey, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::metrics::times::Timer;
+use violet_base::peer::{CompletionRecord, HANDOVERS_SINCE, Message, Write};
+use violet_base::time::Instant;
+use violet_store::storage::ColdValue;
+use violet_wire::{Format, Response, Status};
 
 /// What the coordinator knows about earlier executions of a mutation.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -15,18 +15,18 @@ use super::Coordinator;
 use super::leadership::Permit;
 use super::write_op::Kind;
 use crate::cluster::Turn;
-use crate::ids::{MemberId, RequestKey, Token, Version};
-use crate::metrics::Metric;
-use crate::peer::scan::Coverage;
-use crate::peer::{Message, RECORD_QUERIES_SINCE, ReadRole, Write};
 use crate::requests::available::mutation::Mutation;
 use crate::requests::op::{Change, Client};
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::pending::Disposition;
-use crate::sorted::VecSet;
-use crate::storage::Meta;
-use crate::time::{Duration, Instant};
-use violet_client::Key;
+use violet_base::ids::{MemberId, RequestKey, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::scan::Coverage;
+use violet_base::peer::{Message, RECORD_QUERIES_SINCE, ReadRole, Write};
+use violet_base::sorted::VecSet;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Meta;
+use violet_wire::Key;
 
 /// Marks the token of a read that stands in for a record query. The tokens of the front end's reads never get that high.
 pub(crate) const LEGACY_QUERY_BIT: Token = 1 << 63;

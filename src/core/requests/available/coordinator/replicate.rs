@@ -13,19 +13,19 @@ use super::Coordinator;
 use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
 use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
 use crate::cluster::{HolderInfo, Turn};
-use crate::config::WriteRule;
-use crate::ids::{Form, MemberId, Token, Version};
-use crate::metrics::Metric;
 use crate::outbox::ColdRead;
-use crate::peer::{Message, Write, WriteOutcome};
 use crate::replica::state::Skip;
 use crate::requests::available::waiter::Waiter;
 use crate::requests::shared::commit::{Committed, Evidence};
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::targets::{Target, TargetState};
-use crate::storage::{ColdValue, Meta, Record};
-use crate::time::{Duration, Instant};
-use violet_client::{Key, Value};
+use violet_base::config::WriteRule;
+use violet_base::ids::{Form, MemberId, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::{Message, Write, WriteOutcome};
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::{ColdValue, Meta, Record};
+use violet_wire::{Key, Value};
 
 /// Limit on restarts of a write whose version predates a replica's wipeout.
 const RESTARTS_MAX: u8 = 4;

@@ -8,12 +8,12 @@
 
 use super::Coordinator;
 use crate::cluster::Turn;
-use crate::peer::Room;
 use crate::requests::available::admission::Verdict;
 use crate::requests::available::arrival::Arrival;
 use crate::requests::op::Change;
 use crate::requests::shared::evaluate::Decision;
 use crate::requests::shared::store::{Decided, Update};
+use violet_base::peer::Room;
 
 /// The maximum overhead of one value in a sibling set.
 const SIBLING_OVERHEAD_BYTES: usize = 128;

@@ -4,10 +4,10 @@
 
 use super::Coordinator;
 use crate::cluster::Turn;
-use crate::metrics::Metric;
 use crate::requests::available::arrival::{Arrival, Deferred, WaitingOp};
 use crate::requests::op::Op;
-use crate::time::{Duration, Instant};
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
 
 impl Coordinator {
     /// Restarts an operation at the next tick. `waited` is its age when the turn began.

@@ -9,8 +9,8 @@
 //! Invariant: the set is updated atomically, so concurrent writes at one coordinator both survive.
 
 use crate::requests::op::Change;
-use crate::storage::siblings::{CausalContext, Dot};
-use crate::time::Instant;
+use violet_base::time::Instant;
+use violet_store::storage::siblings::{CausalContext, Dot};
 
 /// Whether this cluster could have issued the mutation's context, if it has one. `now` is the latest time on any clock.
 pub(crate) fn is_acceptable(change: &Change<'_>, now: Instant) -> bool {

@@ -3,9 +3,9 @@
 use super::Coordinator;
 use super::write_op::{Ack, WriteOp};
 use crate::cluster::Turn;
-use crate::ids::{RequestKey, Version};
-use crate::peer::Write;
 use crate::requests::shared::pending::Disposition;
+use violet_base::ids::{RequestKey, Version};
+use violet_base::peer::Write;
 
 impl Coordinator {
     /// Ends a write that this node has resumed, and that its first coordinator has rolled back.

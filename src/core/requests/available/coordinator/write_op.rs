@@ -4,15 +4,15 @@
 
 use super::leadership::Permit;
 use crate::cluster::HOLDERS_MAX;
-use crate::config::WriteRule;
-use crate::ids::{Form, RequestKey, Version};
-use crate::peer::Write;
 use crate::requests::op::Client;
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::commit::Copies;
 use crate::requests::shared::targets::Target;
-use crate::time::Instant;
-use violet_client::{Key, Status};
+use violet_base::config::WriteRule;
+use violet_base::ids::{Form, RequestKey, Version};
+use violet_base::peer::Write;
+use violet_base::time::Instant;
+use violet_wire::{Key, Status};
 
 /// The most members that one write may be sent to: the holders, and fallbacks for late ones.
 pub(super) const TARGETS_MAX: usize = HOLDERS_MAX + 4;
@@ -112,7 +112,7 @@ impl Kind {
     pub(super) fn status(self, existed: bool) -> Status {
         match self {
             Self::Put => Status::Success,
-            Self::Conflict => violet_client::wire::item::CONFLICT,
+            Self::Conflict => violet_wire::item::CONFLICT,
             Self::Remove | Self::RemoveAbsent | Self::RemoveIfPresent if existed => Status::Success,
             Self::Remove | Self::RemoveAbsent | Self::RemoveIfPresent | Self::RemoveAgain | Self::Absent => {
                 Status::NoSuchKey

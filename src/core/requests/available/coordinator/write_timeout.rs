@@ -18,14 +18,14 @@ use super::replicate::After;
 use super::write_op::{Kind, TARGETS_MAX, WriteOp};
 use crate::cluster::Turn;
 use crate::cluster::link::PayloadId;
-use crate::ids::{MemberId, Token};
-use crate::peer::notice::Notice;
-use crate::peer::{Message, Write};
 use crate::replica::state::{LateReplica, Skip, Wait};
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::targets::{Target, TargetState};
-use crate::time::Duration;
+use violet_base::ids::{MemberId, Token};
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{Message, Write};
+use violet_base::time::Duration;
 
 impl Coordinator {
     /// Advances a write whose targets are late.

@@ -3,15 +3,15 @@
 
 use super::FrontEnd;
 use crate::cluster::{Turn, isolation};
-use crate::ids::Token;
-use crate::metrics::Metric;
-use crate::peer::Message;
 use crate::replica::state::timeouts::RETRY_BYPASS_DIVISOR;
 use crate::requests::available::arrival::{Arrival, Deferred, WaitingOp};
 use crate::requests::op::Op;
 use crate::requests::shared::clients::RETRY_AFTER_MIN;
 use crate::requests::shared::pending::Disposition;
-use crate::time::Duration;
+use violet_base::ids::Token;
+use violet_base::metrics::Metric;
+use violet_base::peer::Message;
+use violet_base::time::Duration;
 
 impl FrontEnd {
     /// Refuses a request because the node has not joined. The retry of a logged write is dropped instead, so that its

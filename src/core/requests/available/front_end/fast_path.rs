@@ -22,12 +22,6 @@
 
 use super::FrontEnd;
 use crate::cluster::{HolderInfo, Turn};
-use crate::config::WriteRule;
-use crate::ids::{Form, MemberId, Token};
-use crate::metrics::Metric;
-use crate::metrics::times::Timer;
-use crate::peer::message::batched::ENTRY_BYTES_MAX;
-use crate::peer::{FastPath, Message, WITNESSED_SETS_SINCE, Write};
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::{Mutation, sum_of};
 use crate::requests::op::{Action, Client, Op, is_conditional};
@@ -35,9 +29,15 @@ use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::items::encoded;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::{InlineVec, RequestContext};
-use crate::time::Instant;
-use violet_client::members::item::Item;
-use violet_client::wire::item::Verb;
+use violet_base::config::WriteRule;
+use violet_base::ids::{Form, MemberId, Token};
+use violet_base::metrics::Metric;
+use violet_base::metrics::times::Timer;
+use violet_base::peer::message::batched::ENTRY_BYTES_MAX;
+use violet_base::peer::{FastPath, Message, WITNESSED_SETS_SINCE, Write};
+use violet_base::time::Instant;
+use violet_wire::bulk::item::Item;
+use violet_wire::item::Verb;
 
 /// A write that this front end answers as soon as enough holders have it.
 #[derive(Debug)]

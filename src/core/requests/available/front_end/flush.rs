@@ -8,18 +8,18 @@
 
 use super::FrontEnd;
 use crate::cluster::Turn;
-use crate::events::Level;
-use crate::ids::{MemberId, Token};
-use crate::metrics::Metric;
-use crate::peer::notice::{FlushSchedule, Notice};
-use crate::peer::{LEASES_SINCE, Message};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::pending_floors::FLUSH_TIMEOUT;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
-use violet_client::wire::item::NOT_ACTIVATED;
-use violet_client::{Format, MessageId, Status};
+use violet_base::events::Level;
+use violet_base::ids::{MemberId, Token};
+use violet_base::metrics::Metric;
+use violet_base::peer::notice::{FlushSchedule, Notice};
+use violet_base::peer::{LEASES_SINCE, Message};
+use violet_base::time::{Duration, Instant};
+use violet_wire::item::NOT_ACTIVATED;
+use violet_wire::{Format, MessageId, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Limit on flushes in progress.

@@ -8,13 +8,13 @@
 use super::FrontEnd;
 use super::get::{READ_MAX, rough_rtt};
 use crate::cluster::Turn;
-use crate::ids::{MemberId, Token};
-use crate::metrics::Metric;
-use crate::peer::ReadRole;
 use crate::requests::available::read_op::{Asked, AskedState, ReadOp};
 use crate::requests::shared::pending::Disposition;
-use crate::time::Duration;
 use std::sync::atomic::Ordering;
+use violet_base::ids::{MemberId, Token};
+use violet_base::metrics::Metric;
+use violet_base::peer::ReadRole;
+use violet_base::time::Duration;
 
 /// The cost of a hedge and the credit per read: 5% of reads may be hedged.
 const HEDGE_COST: u64 = 100;

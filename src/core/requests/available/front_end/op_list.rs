@@ -12,10 +12,6 @@
 use super::FrontEnd;
 use super::read_grouping::{GroupedRead, ReadGrouping};
 use crate::cluster::Turn;
-use crate::config::BatchExecution;
-use crate::metrics::Metric;
-use crate::peer::Message;
-use crate::peer::message::batched::{ENTRY_BYTES_MAX, SlotEntry};
 use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::available::staging::{first_available, is_replica};
 use crate::requests::op::{Action, Client, Op, ReplyTo};
@@ -24,8 +20,12 @@ use crate::requests::shared::batch::{Batch, places_in};
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::read::{Hit, Lookup, Want};
 use crate::requests::shared::replies::Replies;
-use crate::time::Duration;
-use violet_client::{Key, Response, Status};
+use violet_base::config::BatchExecution;
+use violet_base::metrics::Metric;
+use violet_base::peer::Message;
+use violet_base::peer::message::batched::{ENTRY_BYTES_MAX, SlotEntry};
+use violet_base::time::Duration;
+use violet_wire::{Key, Response, Status};
 
 impl FrontEnd {
     /// Starts the operations of one batch or connection.

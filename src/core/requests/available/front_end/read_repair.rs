@@ -9,14 +9,14 @@
 
 use super::FrontEnd;
 use crate::cluster::Turn;
-use crate::ids::{MemberId, Version};
-use crate::metrics::Metric;
-use crate::peer::{Message, RECEIPTS_SINCE};
 use crate::requests::available::read_op::{Known, ReadOp};
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::cold::Sender;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering;
+use violet_base::ids::{MemberId, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::{Message, RECEIPTS_SINCE};
+use violet_base::time::{Duration, Instant};
 
 /// The rate and burst limits per front end.
 const REPAIRS_PER_S: u32 = 100;

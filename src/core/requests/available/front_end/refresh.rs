@@ -7,11 +7,11 @@
 
 use super::FrontEnd;
 use crate::cluster::Turn;
-use crate::ids::Version;
-use crate::metrics::Metric;
 use crate::requests::op::{LocalCommand, OwnedOp, ReplyTo};
-use violet_client::wire::item::{Command, Expiry, Verb};
-use violet_client::{Key, MessageId};
+use violet_base::ids::Version;
+use violet_base::metrics::Metric;
+use violet_wire::item::{Command, Expiry, Verb};
+use violet_wire::{Key, MessageId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 impl FrontEnd {

@@ -9,15 +9,15 @@
 use super::FrontEnd;
 use super::get::{EXPLORE_ONE_IN, READ_MAX};
 use crate::cluster::{Peer, Turn};
-use crate::config::ReplyMode;
-use crate::ids::{MemberId, Token};
-use crate::metrics::Metric;
-use crate::peer::{FLOW_CONTROL_SINCE, ReadRole};
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::read_op::{AskedState, ReadOp};
 use crate::requests::shared::RequestContext;
-use crate::time::{Duration, Instant};
-use violet_client::wire::session::SessionId;
+use violet_base::config::ReplyMode;
+use violet_base::ids::{MemberId, Token};
+use violet_base::metrics::Metric;
+use violet_base::peer::{FLOW_CONTROL_SINCE, ReadRole};
+use violet_base::time::{Duration, Instant};
+use violet_wire::session::SessionId;
 
 /// A coordinator is pinged after a forward if it has been quiet for this many suspicion timeouts.
 const COORDINATOR_TRUSTED_FOR: u32 = 6;

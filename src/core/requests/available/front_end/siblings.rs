@@ -1,25 +1,25 @@
-//! GetSiblings: a scatter-gather read that merges all holders' [concurrent values](crate::storage::siblings) of a key.
+//! GetSiblings: a scatter-gather read that merges all holders' [concurrent values](violet_store::storage::siblings) of a key.
 //!
 //! Invariant: only records of serving holders are merged, and "no such key" follows the same rule as for a GET.
 
 use super::FrontEnd;
 use super::get::READ_MAX;
 use crate::cluster::Turn;
-use crate::ids::{Form, MemberId, Token, Version};
-use crate::metrics::Metric;
-use crate::peer::{Message, ReadRole};
 use crate::replica::state::Reader;
 use crate::requests::available::read_op::{AskedState, ReadOp};
 use crate::requests::op::{Client, Op};
 use crate::requests::shared::cold::NotParked;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::read::Want;
-use crate::storage::Record;
-use crate::storage::siblings::Siblings;
-use crate::time::{Duration, Instant};
-use violet_client::members::item::Item;
-use violet_client::wire::VALUE_BYTES_MAX;
-use violet_client::{Response, Status, Value};
+use violet_base::ids::{Form, MemberId, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::{Message, ReadRole};
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Record;
+use violet_store::storage::siblings::Siblings;
+use violet_wire::VALUE_BYTES_MAX;
+use violet_wire::bulk::item::Item;
+use violet_wire::{Response, Status, Value};
 
 /// Limit on GetSiblings in progress. Each may hold 60 KB.
 pub(super) const READS_MAX: usize = 64;

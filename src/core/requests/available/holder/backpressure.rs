@@ -8,9 +8,9 @@
 
 use super::Holder;
 use crate::cluster::Turn;
-use crate::metrics::Metric;
-use crate::peer::Write;
 use crate::requests::shared::RequestContext;
+use violet_base::metrics::Metric;
+use violet_base::peer::Write;
 
 impl Holder {
     /// Whether the caller must drop this write. If so, it has been counted and its partition is fenced.

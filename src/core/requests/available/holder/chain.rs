@@ -2,13 +2,13 @@
 
 use super::Holder;
 use crate::cluster::Turn;
-use crate::ids::{OwnAddress, Version};
-use crate::peer::{CHAINS_SINCE, Message, WriteOutcome};
 use crate::requests::op::{Client, ReplyRoute, ReplyTo};
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::commit::Evidence;
-use crate::time::Duration;
-use violet_client::wire::session::SessionId;
+use violet_base::ids::{OwnAddress, Version};
+use violet_base::peer::{CHAINS_SINCE, Message, WriteOutcome};
+use violet_base::time::Duration;
+use violet_wire::session::SessionId;
 
 impl Holder {
     /// Stores a chained write and forwards it. The tail acknowledges it to the client.

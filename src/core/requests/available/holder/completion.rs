@@ -4,14 +4,14 @@
 
 use super::Holder;
 use crate::cluster::{HolderInfo, Turn};
-use crate::ids::Token;
-use crate::peer::{CompletionRecord, Message, RETIRED_REPLIES_SINCE, Room};
 use crate::requests::available::reply_cache::RequestId;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::answer::RETIRED;
 use crate::requests::shared::progress::Progress;
-use crate::time::Instant;
-use violet_client::{Format, Status};
+use violet_base::ids::Token;
+use violet_base::peer::{CompletionRecord, Message, RETIRED_REPLIES_SINCE, Room};
+use violet_base::time::Instant;
+use violet_wire::{Format, Status};
 
 impl Holder {
     /// Reports the state of a mutation to another member.

@@ -5,17 +5,18 @@
 
 use super::Holder;
 use crate::cluster::Turn;
-use crate::ids::{Form, MemberId, RequestKey, Token, Version};
-use crate::metrics::Metric;
 use crate::outbox::Lane;
-use crate::peer::{Certainty, Message, ReadRole, Write};
 use crate::replica::state::Reader;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::read::{Hit, Lookup, Want};
-use crate::storage::{ColdValue, Record};
 use std::sync::atomic::Ordering;
-use violet_client::{Key, Response, Status, wire};
+use violet_base::ids::{Form, MemberId, RequestKey, Token, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::{Certainty, Message, ReadRole, Write};
+use violet_store::storage::{ColdValue, Record};
+use violet_wire as wire;
+use violet_wire::{Key, Response, Status};
 
 impl Holder {
     /// Serves another front end's read.
@@ -153,7 +154,8 @@ impl Holder {
         let Record { version, value, form, .. } = record;
         let write = Write { key, version, value, form, request: RequestKey(0) };
         turn.outbox.count(Metric::ReadRepairs);
-        let is_checked = self.shared.link.speaks(&turn.view.member(to).peer, crate::peer::RECEIPTS_SINCE);
+        let is_checked =
+            self.shared.link.speaks(&turn.view.member(to).peer, violet_base::peer::RECEIPTS_SINCE);
         self.shared.send(
             turn,
             to,

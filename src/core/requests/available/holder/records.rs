@@ -9,15 +9,15 @@
 use super::Holder;
 use crate::cluster::Turn;
 use crate::cluster::link::retry::PROCESSING_TIME;
-use crate::ids::{Form, MemberId, RequestKey, Version};
-use crate::metrics::Metric;
-use crate::peer::{Message, Write, WriteOutcome};
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Sender;
-use crate::storage::Record;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
-use violet_client::Key;
+use violet_base::ids::{Form, MemberId, RequestKey, Version};
+use violet_base::metrics::Metric;
+use violet_base::peer::{Message, Write, WriteOutcome};
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::storage::Record;
+use violet_wire::Key;
 
 /// For each partition, the last leader that has read from this node, and when. These are leaf locks.
 #[derive(Debug)]

@@ -9,15 +9,15 @@
 
 use super::Holder;
 use crate::cluster::Turn;
-use crate::ids::{MemberId, RequestKey, Token};
-use crate::peer::notice::Notice;
-use crate::peer::{CompletionRecord, Message, PartitionSet, RECORD_QUERIES_SINCE, Write, WriteOutcome};
 use crate::replica::witness::Witnessed;
 use crate::requests::available::reply_cache::RequestId;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::progress::Progress;
-use crate::time::Duration;
-use violet_client::{Format, Key, Status};
+use violet_base::ids::{MemberId, RequestKey, Token};
+use violet_base::peer::notice::Notice;
+use violet_base::peer::{CompletionRecord, Message, PartitionSet, RECORD_QUERIES_SINCE, Write, WriteOutcome};
+use violet_base::time::Duration;
+use violet_wire::{Format, Key, Status};
 
 /// Whether the witnessed writes of a key let this node coordinate it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

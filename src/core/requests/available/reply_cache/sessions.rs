@@ -6,16 +6,16 @@
 //! Invariant: a session outlives the reply window of every record that it has freed, and rejects those requests.
 
 use super::OVERDRAFT_BYTES;
-use crate::storage::Budget;
-use crate::sync::{MappedMutexGuard, Mutex, MutexGuard};
-use crate::time::Instant;
 use ahash::RandomState;
 use crossbeam_utils::CachePadded;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use violet_client::wire::session::SessionId;
+use violet_base::sync::{MappedMutexGuard, Mutex, MutexGuard};
+use violet_base::time::Instant;
+use violet_store::storage::Budget;
+use violet_wire::session::SessionId;
 
 const SHARDS: usize = 16;
 /// The memory charged for a session: one map entry at the lowest load factor.

@@ -8,7 +8,7 @@
 //! record wraps, and at least one slot is empty.
 
 use crate::requests::shared::progress::{Progress, STATE_BITS, STATE_MASK, decode, encode};
-use crate::storage::cache_lines::prefetch_all;
+use violet_store::storage::cache_lines::prefetch_all;
 
 /// A record lives for this many whole epochs after the one in which it was created.
 pub(super) const EPOCHS_PER_WINDOW: u64 = 16;

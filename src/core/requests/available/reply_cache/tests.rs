@@ -1,9 +1,9 @@
 //! The reply cache against a model, under overload and at its limits.
 
 use super::*;
-use crate::sorted::VecMap;
-use violet_client::Status;
+use violet_base::sorted::VecMap;
 use violet_link::Rng;
+use violet_wire::Status;
 
 const KIB: usize = 1024;
 const WINDOW: Duration = Duration::from_secs(10);

@@ -1,14 +1,14 @@
-//! Sends the reply to a batch, split into MTU-sized datagrams if its [ID](violet_client::wire::batch::split_reply_id) asks for that.
+//! Sends the reply to a batch, split into MTU-sized datagrams if its [ID](violet_wire::batch::split_reply_id) asks for that.
 //!
 //! Invariant: each datagram is a valid batch reply, and exceeds the limit only for a single entry that may not be cut.
 
 use super::Batch;
 use crate::cluster::Turn;
-use crate::metrics::Metric;
 use crate::requests::op::Client;
 use crate::requests::shared::RequestContext;
-use violet_client::wire::batch::{self, pieces};
-use violet_client::{Response, Status, Value};
+use violet_base::metrics::Metric;
+use violet_wire::batch::{self, pieces};
+use violet_wire::{Response, Status, Value};
 
 impl RequestContext {
     pub(super) fn end_batch(&self, turn: &mut Turn<'_>, ended: Batch) {

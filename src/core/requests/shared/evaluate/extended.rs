@@ -3,9 +3,9 @@
 use super::{Decision, HeldItem, ItemInputs, apply_verb};
 use crate::replica::tokens::ItemToken;
 use crate::requests::op::Extension;
-use violet_client::Status;
-use violet_client::members::item::Item;
-use violet_client::wire::item::{CONFLICT, Command, Expiry, Verb};
+use violet_wire::Status;
+use violet_wire::bulk::item::Item;
+use violet_wire::item::{CONFLICT, Command, Expiry, Verb};
 
 #[inline(never)]
 pub(super) fn apply(

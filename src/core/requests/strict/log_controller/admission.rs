@@ -1,17 +1,17 @@
-//! Drives [disk admission control](crate::backup::space): tells the masters of this node's disk, and turns the other members'
+//! Drives [disk admission control](violet_store::backup::space): tells the masters of this node's disk, and turns the other members'
 //! reports into the writes that this node admits.
 
 use super::LogController;
-use crate::backup::scatter::Candidate;
-use crate::backup::space::{BackupSpace, Contents, Quota};
 use crate::cluster::Turn;
-use crate::ids::MemberId;
-use crate::peer::BACKUP_SPACE_SINCE;
 use crate::requests::strict::chains::Chains;
 use crate::requests::strict::message::Body;
 use crate::requests::strict::ramcloud::RamCloud;
-use crate::time::{Duration, Instant};
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::ids::MemberId;
+use violet_base::peer::BACKUP_SPACE_SINCE;
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::scatter::Candidate;
+use violet_store::backup::space::{BackupSpace, Contents, Quota};
 
 /// A backup reports its disk space this often, and also when that has changed by the fraction 1/`CHANGE_SHARE`.
 const REPORT_EVERY: Duration = Duration::from_secs(1);

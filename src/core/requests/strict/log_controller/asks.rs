@@ -1,11 +1,11 @@
 //! The controller's bulk requests to backups.
 
-use crate::backup::LogId;
-use crate::backup::message::{Request, Response};
 use crate::cluster::Turn;
-use crate::ids::MemberId;
 use crate::requests::strict::chains::Id;
-use crate::sorted::VecMap;
+use violet_base::ids::MemberId;
+use violet_base::sorted::VecMap;
+use violet_store::backup::LogId;
+use violet_store::backup::message::{Request, Response};
 
 /// The tickets of this module's bulk requests have this bit.
 pub(super) const TICKET_BIT: u64 = 1 << 63;

@@ -5,15 +5,15 @@
 //! that was opened and given up may be the only proof of where the log ends.
 
 use super::asks::{Answer, Asks, Purpose};
-use crate::backup::message::{COPIES_PER_PAGE, Request, Response};
-use crate::backup::replicator::Replicator;
-use crate::backup::scatter::Candidate;
-use crate::backup::segment::{Kind, chunk_head, mark_as_copied};
-use crate::backup::{Backup, Id, Name, SegmentNumber};
 use crate::cluster::Turn;
-use crate::metrics::Metric;
 use crate::requests::strict::ramcloud::RamCloud;
-use crate::time::{Duration, Instant};
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::message::{COPIES_PER_PAGE, Request, Response};
+use violet_store::backup::replicator::Replicator;
+use violet_store::backup::scatter::Candidate;
+use violet_store::backup::segment::{Kind, chunk_head, mark_as_copied};
+use violet_store::backup::{Backup, Id, Name, SegmentNumber};
 
 /// How often all members are audited. `PLAN_EVERY` is how often an idle master looks for work.
 const AUDIT_EVERY: Duration = Duration::from_secs(30);

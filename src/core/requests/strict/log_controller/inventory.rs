@@ -5,12 +5,12 @@
 //! Invariant: a plan is safe whichever members have answered. Waiting for all of them only exposes damage.
 
 use super::asks::{Answer, Asks, Purpose};
-use crate::backup::message::{Inventory, Request, Response};
-use crate::backup::proof::{Plan, prove_among};
-use crate::backup::{Id, LogId, SegmentNumber, Size};
 use crate::cluster::Turn;
-use crate::sorted::{CompactSort, VecMap, VecSet};
-use crate::time::{Duration, Instant};
+use violet_base::sorted::{CompactSort, VecMap, VecSet};
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::message::{Inventory, Request, Response};
+use violet_store::backup::proof::{Plan, prove_among};
+use violet_store::backup::{Id, LogId, SegmentNumber, Size};
 
 /// A round goes on without the members that have not answered after this long, beyond some RTTs.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl SegmentInventory {
                 }
             }
         }
-        let round_trip = turn.timeout(answers.keys().map(|id| crate::ids::MemberId(*id)));
+        let round_trip = turn.timeout(answers.keys().map(|id| violet_base::ids::MemberId(*id)));
         if !answers.values().all(|it| it.is_complete) && turn.now.since(*begun_at) < PATIENCE + 8 * round_trip
         {
             return false;

@@ -11,18 +11,18 @@ use super::asks::Answer;
 use super::inventory::SegmentInventory;
 use super::replay::{Progress, Replay};
 use super::{ControllerState, LogController};
-use crate::backup::assignment::{Orphan, assign};
-use crate::backup::proof::Gap;
-use crate::backup::{LogId, Name};
 use crate::cluster::{ClusterView, Turn};
-use crate::events::Level;
-use crate::metrics::Metric;
 use crate::requests::strict::chains::{Chains, Epoch, Id, Proposal};
 use crate::requests::strict::logs::{DeadLog, Logs};
 use crate::requests::strict::ramcloud::{RamCloud, name_of};
 use crate::requests::strict::target::Targets;
-use crate::sorted::{VecMap, VecSet};
-use crate::time::{Duration, Instant};
+use violet_base::events::Level;
+use violet_base::metrics::Metric;
+use violet_base::sorted::{VecMap, VecSet};
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::assignment::{Orphan, assign};
+use violet_store::backup::proof::Gap;
+use violet_store::backup::{LogId, Name};
 
 /// The leader waits this long for the inventories of further dead logs.
 const INVENTORY_WAIT: Duration = Duration::from_secs(1);

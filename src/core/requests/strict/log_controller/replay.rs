@@ -13,25 +13,25 @@ mod superseded;
 
 use super::LogController;
 use super::asks::{Answer, Asks, Purpose};
-use crate::backup::message::{Request, Response};
-use crate::backup::proof::{Part, Plan};
-use crate::backup::segment::CHUNK_BYTES_MAX;
-use crate::backup::split::page;
-use crate::backup::{Id, LogId, Name, SegmentNumber};
 use crate::cluster::Turn;
-use crate::events::Level;
-use crate::metrics::Metric;
 use crate::replica::parallel::Job;
 use crate::requests::strict::chains::{Chains, Epoch};
 use crate::requests::strict::logs::DeadLog;
 use crate::requests::strict::ramcloud::{RamCloud, name_of};
 use crate::requests::strict::register::Consensus;
-use crate::sorted::VecMap;
-use crate::sync::Mutex;
-use crate::time::{Duration, Instant};
 use apply::Run;
 use std::collections::VecDeque;
 use superseded::{Reservation, Superseded};
+use violet_base::events::Level;
+use violet_base::metrics::Metric;
+use violet_base::sorted::VecMap;
+use violet_base::sync::Mutex;
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::message::{Request, Response};
+use violet_store::backup::proof::{Part, Plan};
+use violet_store::backup::segment::CHUNK_BYTES_MAX;
+use violet_store::backup::split::page;
+use violet_store::backup::{Id, LogId, Name, SegmentNumber};
 
 /// The bounds of how many segments are fetched ahead.
 const AHEAD_MIN: usize = 2;

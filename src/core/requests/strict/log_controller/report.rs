@@ -2,14 +2,14 @@
 
 use super::recovery::describe_gap;
 use super::{ControllerState, LogController};
-use crate::backup::LogId;
-use crate::backup::space::BackupSpace;
 use crate::cluster::Turn;
-use crate::events::Level;
 use crate::requests::strict::chains::Chains;
 use crate::requests::strict::ramcloud::RamCloud;
 use crate::requests::strict::status::BackupStatus;
 use std::sync::atomic::Ordering::Relaxed;
+use violet_base::events::Level;
+use violet_store::backup::LogId;
+use violet_store::backup::space::BackupSpace;
 
 impl LogController {
     pub(super) fn publish_report(

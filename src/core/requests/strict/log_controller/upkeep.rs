@@ -4,20 +4,20 @@
 
 use super::copies::Copies;
 use super::{ControllerState, LogController};
-use crate::backup::LogId;
-use crate::backup::cleaner::{Cleaner, Pass};
-use crate::backup::replicator::{Replicator, Settings};
-use crate::backup::scatter::Scatter;
-use crate::backup::space::{Contents, Quota};
 use crate::cluster::Turn;
-use crate::events::Level;
-use crate::ids::MemberId;
-use crate::metrics::Metric;
 use crate::requests::strict::chains::Chains;
 use crate::requests::strict::completions::Completions;
 use crate::requests::strict::ramcloud::RamCloud;
-use crate::storage::Cursor;
-use crate::time::{Duration, Instant};
+use violet_base::events::Level;
+use violet_base::ids::MemberId;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_store::backup::LogId;
+use violet_store::backup::cleaner::{Cleaner, Pass};
+use violet_store::backup::replicator::{Replicator, Settings};
+use violet_store::backup::scatter::Scatter;
+use violet_store::backup::space::{Contents, Quota};
+use violet_store::storage::Cursor;
 
 /// How often the cleaner is asked for work.
 const REVIEW_EVERY: Duration = Duration::from_millis(50);

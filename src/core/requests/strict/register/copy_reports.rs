@@ -6,11 +6,11 @@
 use super::{Consensus, Register};
 use crate::cluster::Turn;
 use crate::cluster::link::retry::Retry;
-use crate::ids::MemberId;
 use crate::requests::strict::chains::{Chains, Epoch, Id, Process};
 use crate::requests::strict::compare::{Candidate, Report, Trust};
 use crate::requests::strict::message::{ControlMessage, Page};
-use crate::sorted::{VecMap, VecSet};
+use violet_base::ids::MemberId;
+use violet_base::sorted::{VecMap, VecSet};
 
 /// The partitions per page of reports, so that a page takes at most two or three datagrams.
 pub(super) const PAGE_PARTITIONS: u16 = 64;

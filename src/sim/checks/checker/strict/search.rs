@@ -5,9 +5,9 @@
 //! interchangeable, so a configuration only counts how many it has used.
 
 use crate::checks::history::OpId;
-use crate::sorted::CompactSort;
-use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
+use violet_base::sorted::CompactSort;
+use violet_base::time::Instant;
 
 /// The search gives up if one reply leads to more configurations. That takes about 15 concurrent writes.
 const CONFIGURATIONS_MAX: usize = 200_000;

@@ -1,12 +1,12 @@
 //! The strict checker on small histories of one key. Times are in milliseconds.
 
 use crate::checks::history::{Action, History, Seen};
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use crate::world::client::key_of;
 use Kind::{Get, Put, Remove};
 use Seen::{Done, Found, Missing, Nothing, Refused};
-use violet_client::Status;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Status;
 
 const PASSES: [&str; 0] = [];
 const FAILS: [&str; 1] = ["every key is linearizable"];

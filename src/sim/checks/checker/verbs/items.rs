@@ -8,8 +8,8 @@
 use super::{Anomaly, KeyChecker};
 use crate::checks::checker::{Exemption, Findings, REFUSAL_IS_FINAL};
 use crate::load::verbs::history::{Answer, Command, Form, Kind, Round};
-use crate::time::Duration;
 use std::collections::BTreeSet;
+use violet_base::time::Duration;
 
 /// An item is readable for this long after its expiry: the documented 0.1 s, and a tick that waits for a busy worker.
 const HIDDEN_WITHIN: Duration = Duration::from_millis(150);

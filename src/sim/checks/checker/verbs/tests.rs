@@ -3,10 +3,10 @@
 use super::*;
 use crate::faults::fault_log::{OutageKind, Strain};
 use crate::load::verbs::history::Call;
-use crate::time::{Duration, Instant};
 use crate::world::BEGIN;
 use Answer::{Conflict, Done, Missing, Unknown};
 use Command::{Add, Delete, Get, Increment, Merge, Set, Swap, Touch};
+use violet_base::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
 const ATOMIC: &str = "item commands are atomic";

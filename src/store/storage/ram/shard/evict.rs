@@ -9,7 +9,7 @@ use crate::storage::ram::Place;
 use crate::storage::ram::layout::Header;
 use crate::storage::ram::pool::Limit;
 use crate::storage::{ColdValue, Meta, Written};
-use violet_client::Key;
+use violet_wire::Key;
 
 /// The least quota that a write tries to free by eviction when memory is full, so that the next few writes fit too.
 const EVICTED_BYTES: usize = 16 << 10;

@@ -4,7 +4,6 @@
 //! Invariant: a late value is reported in the log before the value itself, under the same lock.
 
 use super::{Found, Shard};
-use crate::ids::Version;
 use crate::log::Entry;
 use crate::storage::cache_lines::prefetch;
 use crate::storage::digest::hash_of;
@@ -13,7 +12,8 @@ use crate::storage::ram::layout::Header;
 use crate::storage::running_checksum::{Arrivals, Checkpoint, RunningChecksum};
 use crate::storage::{Record, Written};
 use std::collections::BTreeMap;
-use violet_client::Key;
+use violet_base::ids::Version;
+use violet_wire::Key;
 
 /// One shard's running checksums, and the partitions that have stored late values.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use crate::storage::ram::layout::Header;
 use crate::storage::ram::pool::Limit;
 use crate::storage::ram::{LockedShard, Place};
 use crate::storage::{ColdValue, Cursor, Record, Written};
-use violet_client::Key;
+use violet_wire::Key;
 
 /// Bytes of records that [`Shard::relocate_by_index`] copies before the lock is released.
 const RELOCATED_BYTES_PER_PAGE: usize = 64 << 10;

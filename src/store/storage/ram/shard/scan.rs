@@ -9,7 +9,7 @@
 use super::{Shard, entry_of};
 use crate::storage::digest::{ALL_LEAVES, leaf_of};
 use crate::storage::{Cursor, Meta, Scan, Visitor};
-use violet_client::Key;
+use violet_wire::Key;
 
 /// Index positions visited before the shard's lock is released.
 const POSITIONS_PER_PAGE: usize = 2_048;

@@ -1,14 +1,14 @@
 //! The write path: version check, sibling merge, memory admission, logging and the store itself.
 
 use super::{Found, Shard, entry_of};
-use crate::ids::{Form, RequestKey};
 use crate::storage::ram::layout::{Header, cost_max};
 use crate::storage::ram::pool::Limit;
 use crate::storage::ram::slabs::SHARD_BYTES_MAX;
 use crate::storage::ram::{LockedShard, Place};
 use crate::storage::siblings::{self, Joined, Siblings};
 use crate::storage::{Change, Existing, Record, Written};
-use violet_client::{Key, Value};
+use violet_base::ids::{Form, RequestKey};
+use violet_wire::{Key, Value};
 
 impl Shard {
     /// Stores a record if it is newer than `old`, or merges the two if either is a set. Without memory it

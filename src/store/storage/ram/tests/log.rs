@@ -4,7 +4,7 @@ use super::model::{Step, apply, step};
 use super::*;
 use crate::log::{Entry, Slots, Times, Writer, load};
 use crate::simulated::disk::Disk;
-use crate::time::{Duration, Instant};
+use violet_base::time::{Duration, Instant};
 
 const TIMES: Times = Times { flush_after: Duration::from_millis(1), keep_for: Duration::ZERO };
 

@@ -1,7 +1,7 @@
 //! Sets of siblings: merged by the engine, and never written to under an id that was lost.
 
 use super::*;
-use crate::ids::{Form, RequestKey};
+use violet_base::ids::{Form, RequestKey};
 
 fn siblings_of(context: &[u8], bytes: &[u8], writer: u64, time: u64, over: &Siblings) -> Siblings {
     let context = CausalContext::decode(context).expect("a context");

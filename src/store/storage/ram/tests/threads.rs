@@ -4,7 +4,7 @@ use super::log::{restored, write_all};
 use super::*;
 use crate::simulated::disk::Disk;
 use crate::storage::Intent;
-use crate::time::Instant;
+use violet_base::time::Instant;
 use violet_link::Rng;
 
 /// Runs random operations on shared keys, and `background` meanwhile. A value is a function of its version.

@@ -66,7 +66,8 @@ fn large_items_leave_memory_and_return() {
     let values: Vec<(u32, Vec<u8>)> = (0..).zip(lengths.map(|length| pattern(7, length))).collect();
     for (number, bytes) in &values {
         let value = Some(Value { bytes, version: 0 });
-        let record = Record { version: at(1), value, form: crate::ids::Form::Item, ..Record::default() };
+        let record =
+            Record { version: at(1), value, form: violet_base::ids::Form::Item, ..Record::default() };
         assert_ne!(engine.write(partition_of(*number), &key(*number), &record, false), Written::NoSpace);
         engine.place(partition_of(*number), &key(*number), &record, Location { slot: *number, at: 8 });
         assert!(engine.usage().resident_bytes <= 4 * CHUNK_BYTES);

@@ -1,8 +1,8 @@
 //! The search for old and expired records: it is complete, and its cost does not depend on the other records.
 
 use super::*;
-use crate::ids::Form;
-use violet_client::members::item::Item;
+use violet_base::ids::Form;
+use violet_wire::bulk::item::Item;
 
 fn put_item(engine: &Ram, number: u32, time: u64, expires_at: u64, value_bytes: usize) {
     let mut bytes = Vec::new();

@@ -16,7 +16,7 @@ use super::super::runner::Runner;
 use super::super::sample::{Sample, VIOLET, WRITE_CALLS};
 use super::{Measured, Node, RECORD_BYTES, io_counter, writes};
 use crate::servers::scratch::directory_bytes;
-use crate::workload::KeyOrder;
+use violet_measure::workload::KeyOrder;
 
 /// The log retains the writes of a whole reply window. At the default of 10 s these would dwarf this small data set,
 /// and compaction would find little to copy.

@@ -18,7 +18,7 @@ use super::super::runner::Runner;
 use super::super::sample::{BARE_IO, Sample, VIOLET, WITHOUT_IO};
 use super::{Measured, Node, RECORD_BYTES, VALUE_BYTES, evict, io_counter, skip, writes};
 use crate::servers::scratch::Scratch;
-use crate::values::Random;
+use violet_measure::values::Random;
 
 /// The number of latencies from which each median is taken.
 const OPERATIONS: usize = 500;

@@ -3,7 +3,7 @@
 use violet_client::wire::protobuf::{Envelope, checksum};
 
 use super::{Awaited, common_prefix, id_defect, short_hex};
-use crate::raw_datagram::{Field, read_fields};
+use violet_measure::raw_datagram::{Field, read_fields};
 
 /// The name and type of each field, by its number from 1.
 type Schema = [(&'static str, &'static str)];

@@ -3,8 +3,8 @@
 use violet_client::wire::protobuf::checksum;
 
 use super::*;
-use crate::raw_datagram::{Field, envelope, message};
-use crate::values::Random;
+use violet_measure::raw_datagram::{Field, envelope, message};
+use violet_measure::values::Random;
 
 const ID: [u8; 16] = *b"\x90bcdefghijklmnop";
 const SUCCESS: &[u8] = &[8, 0];

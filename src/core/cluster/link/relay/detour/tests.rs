@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::MemberState;
-use crate::ids::MemberId;
+use violet_base::ids::MemberId;
 
 const ROUND: Duration = Duration::from_millis(250);
 const START: Instant = Instant::from_nanos(100_000_000_000);

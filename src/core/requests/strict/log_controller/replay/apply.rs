@@ -5,9 +5,6 @@
 //! record of the partition meanwhile, even an expired one.
 
 use super::superseded::{Reservation, Superseded};
-use crate::ids::{RequestKey, Version};
-use crate::log::Entry;
-use crate::peer::Write;
 use crate::replica::numbers::number_in;
 use crate::requests::strict::bundles::STAGE_KEYS;
 use crate::requests::strict::chains::Epoch;
@@ -15,9 +12,12 @@ use crate::requests::strict::log_controller::LogController;
 use crate::requests::strict::message::Effect;
 use crate::requests::strict::retries::RESET;
 use crate::requests::strict::slots::Slot;
-use crate::sync::Mutex;
-use crate::time::Instant;
-use violet_client::{Format, Key, Status};
+use violet_base::ids::{RequestKey, Version};
+use violet_base::peer::Write;
+use violet_base::sync::Mutex;
+use violet_base::time::Instant;
+use violet_store::log::Entry;
+use violet_wire::{Format, Key, Status};
 
 /// Consecutive entries of one partition, in log order.
 #[derive(Clone, Copy)]

@@ -2,13 +2,13 @@
 //!
 //! Invariant: memory is taken from the node's budget before it is allocated, and returned when the replay ends.
 
-use crate::storage::Budget;
 use ahash::RandomState;
 use hashbrown::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use violet_client::Key;
+use violet_store::storage::Budget;
+use violet_wire::Key;
 
 /// An upper bound for the first allocation of a set of keys. Each further one at most doubles it.
 const FIRST_SET_BYTES: usize = 256;
