@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use crate::command::{Command, Output};
 use crate::cookies::{Cookies, Keys, Refusals};
-use crate::exchange::{Exchange, Reply, RetryPolicy};
+use crate::exchange::{Exchange, Reply, RetryPolicy, is_write, returns_text};
 use crate::ids::{MessageIds, Session, random_number, scramble};
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Pipeline};
 pub(crate) use crate::results::parse_key;
@@ -426,7 +426,7 @@ impl Client {
     /// Runs a call whose ID is from [`Self::draw_id`]. The next write retires this one if it stays unanswered.
     fn run_in_session(&mut self, call: &mut Call, operation: &Operation<'_>) {
         self.run(std::slice::from_mut(call));
-        if operation.is_write() && call.answered_by.is_none() {
+        if is_write(operation) && call.answered_by.is_none() {
             self.session.skip_untracked();
         }
     }
@@ -499,7 +499,7 @@ impl Client {
 
     /// The ID for the only request in flight. A write's ID acknowledges all earlier writes.
     pub(crate) fn draw_id(&mut self, operation: &Operation<'_>) -> MessageId {
-        if operation.is_write() {
+        if is_write(operation) {
             self.detect_fork();
             return self.session.draw(0);
         }
@@ -509,7 +509,7 @@ impl Client {
     /// An ID outside the session. For texts and placement pages it asks for replies that need no IP fragments.
     fn draw_plain_id(&mut self, operation: &Operation<'_>) -> MessageId {
         self.detect_fork();
-        if !operation.returns_text() && !matches!(operation, Operation::GetPlacement { .. }) {
+        if !returns_text(operation) && !matches!(operation, Operation::GetPlacement { .. }) {
             return self.ids.draw();
         }
         let bytes = self.options.datagram_bytes.unwrap_or(NETWORK_DATAGRAM_BYTES);

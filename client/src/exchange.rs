@@ -19,6 +19,16 @@ use crate::wire::item;
 use crate::wire::text_parts::{self, Reassembly};
 use crate::wire::{self, Format, MessageId, Operation, Request, Response, Status};
 
+/// Whether an operation changes a key.
+pub(crate) fn is_write(operation: &Operation<'_>) -> bool {
+    matches!(operation, Operation::Put { .. } | Operation::Remove { .. } | Operation::PutWithContext { .. })
+}
+
+/// Whether a successful reply is a text, which a node can [split](text_parts).
+pub(crate) fn returns_text(operation: &Operation<'_>) -> bool {
+    matches!(operation, Operation::GetStats | Operation::GetMembershipList | Operation::Locate { .. })
+}
+
 /// Timeouts and retry limits for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
@@ -250,9 +260,9 @@ impl Exchange {
         let mut datagram = Vec::new();
         wire::encode_request(request, &mut datagram);
         let Request { format, id, operation } = *request;
-        let may_split = operation.returns_text() && batch::reply_datagram_bytes(id).is_some();
+        let may_split = returns_text(&operation) && batch::reply_datagram_bytes(id).is_some();
         Self {
-            mutates: operation.is_write() || operation == Operation::Wipeout,
+            mutates: is_write(&operation) || operation == Operation::Wipeout,
             parts: may_split.then(Reassembly::default),
             ..Self::of_datagram(format, operation.command(), id, datagram, policy)
         }
@@ -268,7 +278,7 @@ impl Exchange {
                 item::Command::decode(format, request)
                     .is_ok_and(|(_, command)| command.verb != item::Verb::Get)
             }
-            other => other.is_ok_and(|it| it.operation.is_write()),
+            other => other.is_ok_and(|it| is_write(&it.operation)),
         };
         let mutates = batch::requests(format, &datagram).is_ok_and(|mut requests| requests.any(is_write));
         Self { mutates, ..Self::of_datagram(format, batch::COMMAND, id, datagram, policy) }

@@ -14,7 +14,7 @@
 use std::net::SocketAddr;
 
 use crate::blocking::{AttemptOutcome, Client, Error, succeed};
-use crate::exchange::{Reply, RetryPolicy};
+use crate::exchange::{Reply, RetryPolicy, is_write};
 use crate::placement::{Pages, Placement, stored_key};
 pub use crate::routing::ZeroHop;
 use crate::routing::page_policy;
@@ -98,13 +98,13 @@ impl Client {
         let is_by_distance = self.distances().differ();
         let (Some(known), Some(key)) = (&self.zero_hop, operation.key()) else { return listed };
         let (now, key) = (self.now(), stored_key(self.options.format, key));
-        let mut targets = known.targets(now, key.as_bytes(), operation.is_write(), draw);
+        let mut targets = known.targets(now, key.as_bytes(), is_write(operation), draw);
         let replicas = targets.len();
         listed.retain(|server| !targets.contains(server));
         targets.extend(listed);
         if is_by_distance {
             let down = known.unavailable(now, key.as_bytes());
-            if operation.is_write() {
+            if is_write(operation) {
                 self.sort_by_distance(&mut targets, &down);
             } else {
                 self.shuffle(&mut targets[..replicas]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Client;
 use crate::distances::{Distances, Reader};
-use crate::exchange::RetryPolicy;
+use crate::exchange::{RetryPolicy, is_write};
 use crate::timing::stretch;
 use crate::wire::{self, Operation, Request};
 
@@ -62,7 +62,7 @@ impl Client {
     /// The retry schedule for an operation; `None` if the policy is fixed.
     pub(super) fn adapted_policy(&self, operation: &Operation<'_>) -> Option<RetryPolicy> {
         let mut policy = self.pace()?.policy();
-        let (total, wait_min) = (policy.total(), self.sockets.distances.wait_min(operation.is_write()));
+        let (total, wait_min) = (policy.total(), self.sockets.distances.wait_min(is_write(operation)));
         for (attempt, wait) in policy.waits.iter_mut().enumerate() {
             *wait = stretch(*wait, wait_min, attempt, self.call_limit);
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Client;
 use super::calls::Call;
+use crate::exchange::is_write;
 use crate::ids::MessageIds;
 use crate::wire::{self, Format, Operation, Request};
 
@@ -86,7 +87,7 @@ impl Client {
                 self.now(),
                 first,
                 took,
-                operation.is_write() && !call.is_retry_answered,
+                is_write(operation) && !call.is_retry_answered,
                 asked.len() == 1,
             );
         }

@@ -13,7 +13,7 @@ use super::questions::TIME;
 use super::tls::Tls;
 use super::{Generation, MemberId, key};
 use crate::AccessKey;
-use crate::wire::cipher;
+use crate::random;
 
 /// The highest bulk protocol version that this release's administrative clients support.
 const NEWEST: u8 = 1;
@@ -125,7 +125,7 @@ impl Line {
             sender: MemberId::PROGRAM,
             receiver: MemberId::of(member),
             generation: 0,
-            nonce: cipher::random(),
+            nonce: random::bytes(),
         };
         let talk = Conversation::ask(BulkKey::new(NEWEST, &credential.key), hello);
         let stream = TcpStream::connect_timeout(&member, PATIENCE)?;

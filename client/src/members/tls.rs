@@ -52,7 +52,7 @@ impl Tls {
     /// The initiator's end, with its own key.
     #[must_use]
     pub fn connect(keys: &BulkKey) -> Self {
-        let secret = secret_of(keys.own());
+        let secret = secret_of(keys.initiator_key());
         let pair = key_pair(&secret);
         let pin = Arc::new(Pin { accepted: Vec::new(), chosen: (Arc::clone(&pair), false).into() });
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&INITIATOR_PROVIDER))
@@ -367,7 +367,7 @@ mod tests {
     /// A backup key's holder has seen the name of the members' key on the wire.
     #[test]
     fn the_name_of_a_key_does_not_replace_the_key() {
-        let (node, members) = (key(1).accepting_backups(&[3; 32]), secret_of(key(1).own()));
+        let (node, members) = (key(1).accepting_backups(&[3; 32]), secret_of(key(1).initiator_key()));
         let trusting = Arc::new(Pin { accepted: Vec::new(), chosen: (key_pair(&members), false).into() });
         let config = ClientConfig::builder_with_provider(Arc::clone(&INITIATOR_PROVIDER))
             .with_protocol_versions(&[&TLS13])
@@ -375,7 +375,7 @@ mod tests {
             .dangerous()
             .with_custom_certificate_verifier(trusting)
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key_pair(
-                &secret_of(key(3).own()),
+                &secret_of(key(3).initiator_key()),
             ))));
         let connection =
             ClientConnection::new(Arc::new(config), name_of(&members).try_into().unwrap()).unwrap();

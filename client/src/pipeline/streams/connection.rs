@@ -9,8 +9,9 @@ use std::time::Duration;
 use super::{Job, StreamSocket};
 use crate::cookies::Keys;
 use crate::pipeline::Ticket;
+use crate::random;
 use crate::wire::access::Refusal;
-use crate::wire::cipher::{self, TAG_BYTES};
+use crate::wire::cipher::TAG_BYTES;
 use crate::wire::cluster::ClusterTag;
 use crate::wire::item::{Command, LARGE_VALUE_BYTES_MAX, Reply};
 use crate::wire::stream::{
@@ -389,7 +390,7 @@ impl<S: StreamSocket> Connection<S> {
             }
             (Status::Success, _) => Phase::Open,
             (_, Some(key)) if asks_for_key && keys.encrypts => {
-                let (encryption, opening) = Encryption::open(key, &greeting, &cipher::random());
+                let (encryption, opening) = Encryption::open(key, &greeting, &random::bytes());
                 self.encryption = Some(Box::new(encryption));
                 self.output.extend(opening);
                 Phase::AwaitingProofReply
