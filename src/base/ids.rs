@@ -111,7 +111,7 @@ pub enum Form {
 }
 
 impl Form {
-    /// The form of a value from a frame or a bulk transfer, which only say whether it is structured.
+    /// The form of a value from a frame or a bulk transfer, which only say whether it is structured: a set or an item.
     #[must_use]
     #[inline]
     pub fn of(is_structured: bool, value: Option<Value<'_>>) -> Self {
@@ -125,7 +125,7 @@ impl Form {
     /// Whether it is a set or an item.
     #[must_use]
     #[inline]
-    pub fn is_structured(self) -> bool {
+    pub fn is_set_or_item(self) -> bool {
         self != Self::Plain
     }
 

@@ -43,7 +43,7 @@ fn dump(slots: &mut Files) -> Result<io::Result<()>, Damage> {
     dump_writer::begin(&mut line);
     each_entry(slots, |number, entry| {
         let Entry::Record { key, version, value, form, .. } = *entry else { return };
-        let record = Copied { partition: 0, key, version, value, is_set: form.is_structured() };
+        let record = Copied { partition: 0, key, version, value, is_set: form.is_set_or_item() };
         if wanted.next_if_eq(&number).is_some() && dump_writer::has_value(&record) && written.is_ok() {
             dump_writer::push(&record, false, &mut line);
             written = out.write_all(&line);

@@ -32,6 +32,6 @@ pub mod shared;
 pub mod strict;
 
 pub use entry::{NodeRequest, Requests, pieces};
-pub use op::{Client, STAGE_REQUESTS};
+pub use op::{Requester, STAGE_REQUESTS};
 pub use protocol::{InProgress, Protocol};
 pub use shared::{Parts, RequestContext, Settings};

@@ -40,7 +40,7 @@ mod writer;
 
 pub use background::Pace;
 pub use entry::{Entry, Unreadable};
-pub use format::{FORMAT, Head, PAGE_BYTES, Page};
+pub use format::{FORMAT, PAGE_BYTES, Page, SegmentHeader};
 pub use geometry::{Geometry, SEGMENT_BYTES};
 pub use integrity::Integrity;
 pub use load::{

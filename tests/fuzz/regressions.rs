@@ -5,13 +5,13 @@ use super::targets::encoded;
 use super::targets::log::{Directory, KEEP_CHECKSUM, TRUNCATE};
 use violet::admin::http::Request;
 use violet::ids::MemberId;
-use violet::log::{self, Damage, Entry, Head, Log, PAGE_BYTES, SEGMENT_BYTES, Salvaged, Unreadable};
+use violet::log::{self, Damage, Entry, Log, PAGE_BYTES, SEGMENT_BYTES, Salvaged, SegmentHeader, Unreadable};
 use violet::peer::MemberLists;
 
-const HEAD: Head = Head { log: 1, segment: 1, generation: 1 };
+const HEAD: SegmentHeader = SegmentHeader { log: 1, segment: 1, generation: 1 };
 
 /// One segment with valid checksums. Each batch is its durable position, first needed segment and epoch.
-fn segment(head: Head, batches: &[[u64; 3]], entries: &[u8]) -> Directory {
+fn segment(head: SegmentHeader, batches: &[[u64; 3]], entries: &[u8]) -> Directory {
     let mut directory = Directory::default();
     directory.write(0, 0, &head.encode());
     for fields in batches {
@@ -25,7 +25,7 @@ fn segment(head: Head, batches: &[[u64; 3]], entries: &[u8]) -> Directory {
     directory
 }
 
-fn damage(head: Head, batches: &[[u64; 3]]) -> Option<Damage> {
+fn damage(head: SegmentHeader, batches: &[[u64; 3]]) -> Option<Damage> {
     log::load(&mut segment(head, batches, &[]), &Log::new(0, 11), &mut |_| Ok(())).err()
 }
 
@@ -36,11 +36,11 @@ fn salvage(mut directory: Directory) -> Salvaged {
 #[test]
 fn load_rejects_impossible_segment_headers() {
     let last = u64::MAX / SEGMENT_BYTES as u64 / 2;
-    assert!(damage(Head { segment: last, ..HEAD }, &[[0, last, 1]]).is_none());
+    assert!(damage(SegmentHeader { segment: last, ..HEAD }, &[[0, last, 1]]).is_none());
     for segment in [0, last + 1, u64::MAX] {
-        assert!(damage(Head { segment, ..HEAD }, &[[0, segment, 1]]).is_some(), "segment {segment}");
+        assert!(damage(SegmentHeader { segment, ..HEAD }, &[[0, segment, 1]]).is_some(), "segment {segment}");
     }
-    assert!(damage(Head { generation: u64::MAX / 2 + 1, ..HEAD }, &[[0, 1, 1]]).is_some());
+    assert!(damage(SegmentHeader { generation: u64::MAX / 2 + 1, ..HEAD }, &[[0, 1, 1]]).is_some());
 }
 
 #[test]
@@ -77,7 +77,10 @@ fn load_survives_a_file_that_ends_inside_a_batch_header() {
 #[test]
 fn salvage_counts_missing_segments_without_visiting_them() {
     let newest = 1 << 39;
-    assert_eq!(salvage(segment(Head { segment: newest, ..HEAD }, &[[0, 1, 1]], &[])).missing, newest - 1);
+    assert_eq!(
+        salvage(segment(SegmentHeader { segment: newest, ..HEAD }, &[[0, 1, 1]], &[])).missing,
+        newest - 1
+    );
 }
 
 #[test]

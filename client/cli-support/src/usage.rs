@@ -12,7 +12,8 @@ pub const WRONG_USAGE: u8 = 2;
 /// The exit code for output that a closed pipe has cut short. A shell reports the same for SIGPIPE.
 pub const CLOSED_PIPE: u8 = 141;
 
-/// Prints a clap error, or the requested help or version, and returns the exit code.
+/// Handles a command line that clap did not accept: prints the error, or the requested help or version, and returns the
+/// program's exit code. It does not exit the process.
 pub fn end(program: &str, error: &clap::Error) -> ExitCode {
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         // There is nowhere to report a failed write.

@@ -11,7 +11,7 @@ use super::{Client, Error};
 use crate::exchange::{Exchange, Reply, RetryPolicy};
 use crate::wire::{Operation, Request};
 
-/// A server's answer to [`Client::poll`].
+/// One server's reply to [`Client::poll`], and how long it took.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Polled {

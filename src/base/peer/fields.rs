@@ -11,7 +11,7 @@ pub(super) fn push_write(out: &mut Vec<u8>, write: &Write<'_>) {
     push_version(out, write.version);
     push_request(out, &write.request);
     push_key(out, &write.key);
-    push_content(out, write.value, write.form.is_structured());
+    push_content(out, write.value, write.form.is_set_or_item());
 }
 
 pub(super) fn push_request(out: &mut Vec<u8>, request: &RequestKey) {

@@ -95,7 +95,8 @@ impl Arena {
         }
     }
 
-    /// Gives up the strings before `mark`. The others move only once that frees half of the largest buffer.
+    /// Releases the strings before `mark`. Reclaiming their space moves all later strings, so that waits until it frees half
+    /// of [`ARENA_BYTES_MAX`].
     #[inline]
     pub(super) fn release_before(&mut self, Mark(mark): Mark) {
         let released = mark.wrapping_sub(self.start) as usize;

@@ -42,7 +42,7 @@ const FOUNDER_WITHIN: Duration = Duration::from_secs(1);
 /// Comparisons carry the floor too.
 const ROUTINE_ONE_IN: u64 = 20;
 
-/// What this node knows of the members' scopes.
+/// Which members share this node's scope, the set of clusters to which its [floors](crate::replica::floors) apply.
 #[derive(Debug, Default)]
 struct Scope {
     /// The processes that have the same scope, and since when that is known.

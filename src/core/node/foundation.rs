@@ -18,7 +18,7 @@ use crate::replica::state::timeouts::suspect_after;
 use crate::replica::state::{ReplicaStates, Rules};
 use crate::replica::witness::Witnesses;
 use crate::requests::access::{Access, AccessKeys};
-use crate::requests::pieces::Pieces;
+use crate::requests::pieces::PartialBatches;
 use crate::requests::scan::Scans;
 use crate::requests::strict::Strict;
 use crate::requests::strict::ramcloud::RamCloud;
@@ -150,7 +150,7 @@ impl Foundation {
             boot.seed,
             boot.now,
         );
-        let pieces = Mutex::new(Pieces::new(Arc::clone(&budget)));
+        let pieces = Mutex::new(PartialBatches::new(Arc::clone(&budget)));
         let requests =
             Requests { shared, protocol, pieces, scans: Box::new(Scans::new(boot.seed)), pid: boot.pid };
         Self {

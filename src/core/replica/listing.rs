@@ -173,7 +173,7 @@ fn records(
 }
 
 fn copied<'a>(partition: u16, key: &Key, Record { version, value, form, .. }: Record<'a>) -> Copied<'a> {
-    Copied { partition, key: *key, version, value, is_set: form.is_structured() }
+    Copied { partition, key: *key, version, value, is_set: form.is_set_or_item() }
 }
 
 fn listed(partition: u16, key: &Key, meta: &Meta) -> Listed {

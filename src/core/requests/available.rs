@@ -25,7 +25,7 @@ pub(super) mod staging;
 mod waiter;
 
 use crate::cluster::Turn;
-use crate::requests::op::{Client, Op};
+use crate::requests::op::{Op, Requester};
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::batch::Batch;
 use crate::requests::shared::cold::{Parked, ParkedFrame};
@@ -80,7 +80,7 @@ impl Available {
         self.front_end.submit(turn, ops, received_at, batch);
     }
 
-    pub(super) fn wipe(&self, turn: &mut Turn<'_>, client: &Client, request: RequestKey) {
+    pub(super) fn wipe(&self, turn: &mut Turn<'_>, client: &Requester, request: RequestKey) {
         self.coordinator().wipe(turn, client, request);
     }
 

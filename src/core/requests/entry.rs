@@ -30,7 +30,7 @@ pub struct Requests {
     /// The scans in progress.
     pub scans: Box<Scans>,
     /// The batches that lack pieces. A leaf lock.
-    pub(crate) pieces: Mutex<pieces::Pieces<(ReplyTo, Trust)>>,
+    pub(crate) pieces: Mutex<pieces::PartialBatches<(ReplyTo, Trust)>>,
     /// The operating system's process id.
     pub pid: u32,
 }

@@ -9,8 +9,8 @@ mod decode;
 mod extension;
 mod owned;
 
-pub use client::{Client, ReplyTo};
 pub(crate) use client::{ReplyRoute, ReplyShape};
+pub use client::{ReplyTo, Requester};
 pub(crate) use decode::{Decoded, decode, decode_into, decode_item, peek_key};
 pub(crate) use extension::{Extension, is_extended};
 pub(crate) use owned::OwnedOp;
@@ -27,7 +27,7 @@ pub const STAGE_REQUESTS: usize = 16;
 /// A decoded request for one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Op<'a> {
-    pub(crate) client: Client,
+    pub(crate) client: Requester,
     pub(crate) key: Key,
     pub(crate) partition: u16,
     pub(crate) action: Action<'a>,

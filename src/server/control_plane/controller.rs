@@ -71,7 +71,7 @@ pub(crate) struct Controller {
     pub(crate) runner: Runner,
     pub(crate) ticked_at: Instant,
     pub(crate) copy_pool: Arc<super::copy_pool::CopyPool>,
-    pub(crate) slow_start: super::slow_start::SlowStartWatch,
+    pub(crate) slow_start: super::slow_start::SlowStartSysctl,
     pub(crate) purger: violet_base::allocator::Purger,
     /// Whether the process exits after a planned leave. Otherwise only this thread ends.
     pub(crate) exits_after_leave: bool,

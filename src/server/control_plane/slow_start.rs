@@ -11,11 +11,11 @@ const READ_EVERY: Duration = Duration::from_secs(5);
 
 /// Reads the sysctl periodically.
 #[derive(Debug, Default)]
-pub(crate) struct SlowStartWatch {
+pub(crate) struct SlowStartSysctl {
     read_at: Option<Instant>,
 }
 
-impl SlowStartWatch {
+impl SlowStartSysctl {
     pub(crate) fn tick(&mut self, now: Instant, node: &Node) {
         if self.read_at.is_none_or(|at| READ_EVERY <= now.since(at)) {
             self.read_at = Some(now);

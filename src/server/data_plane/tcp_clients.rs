@@ -201,7 +201,12 @@ impl TcpClients {
             Status::Overload
         } else if acceptor::make_room(Port::Memcached, &mut stream, is_full, displace) {
             return self.insert(registry, ClientSocket::open(stream), |id| {
-                Connection::new(id, now).into_stream(&connections.node, &connections.options, from, nonce)
+                Connection::new(id, now).into_native_protocol(
+                    &connections.node,
+                    &connections.options,
+                    from,
+                    nonce,
+                )
             });
         } else {
             self.credentials.audit.report("native", from, &Incident::Full);

@@ -49,7 +49,8 @@ impl World {
         let mut connection = Connection::new(self.sessions.len() as u64, host.local(self.now));
         if let Some(process) = &host.process {
             let options = Options::new(host.config(), Instant::ZERO, 0);
-            connection = connection.into_stream(&process.node, &options, host.address, <_>::default());
+            connection =
+                connection.into_native_protocol(&process.node, &options, host.address, <_>::default());
         }
         self.open_session(node, connection, requests)
     }

@@ -6,9 +6,9 @@
 use serde::{Deserialize, Serialize};
 use violet_base::sorted::CompactSort;
 
-/// A backup with less space gets no new head: a header and the largest chunk must fit.
+/// A master opens no segment on a backup with less space: the segment's header and the largest chunk must fit.
 const HEAD_BYTES_MIN: u64 = 128 << 10;
-/// Masters plan without this much of each backup's space, so that a head for reads always fits.
+/// Masters plan without this much of each backup's space, so that they can always open the segment that reads need.
 const MARGIN_BYTES: u64 = 2 * HEAD_BYTES_MIN;
 /// New keys and larger values are refused when the live data takes this percentage of the quota.
 const LIVE_PERCENT: u64 = 30;

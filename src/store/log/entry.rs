@@ -134,9 +134,10 @@ pub enum Entry<'a> {
         /// The counter's resulting value.
         number: u64,
     },
-    /// Which acknowledged writes other replicas may lack, in nanoseconds since the epoch. The last such entry counts.
+    /// Two periods whose acknowledged writes other replicas may lack, in nanoseconds since the epoch. Each such entry
+    /// replaces the previous one.
     Unreplicated {
-        /// The first version time and the last time of the latest series of writes that skipped a replica.
+        /// When the latest series of writes that were acknowledged without one of their replicas began and ended.
         skipping: [u64; 2],
         /// The first and last version times of the writes that reached no other node; zeros if there are none.
         sole: [u64; 2],

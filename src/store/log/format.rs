@@ -4,7 +4,7 @@
 //! | | |
 //! |---|---|
 //! | slot | a file of [`SEGMENT_BYTES`], which is reused for one segment after another |
-//! | segment | a [`Head`] of one page, then batches |
+//! | segment | a [`SegmentHeader`] of one page, then batches |
 //! | batch | a [`BatchHead`] and entries, all of one write. It begins at a page, so no page that is durable is written again |
 //!
 //! A batch's checksum covers all of its bytes and its [`Place`]: the log's ID, the generation of the process that began
@@ -75,7 +75,7 @@ pub(super) const fn pages_of(entry_bytes: usize) -> usize {
 
 /// A segment header, stored in the segment's first page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct SegmentHeader {
     /// The log's ID, chosen when its directory was created.
     pub log: u64,
     /// The segment's number.
@@ -88,7 +88,7 @@ pub struct Head {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
     /// A segment begins here.
-    Head(Head),
+    Header(SegmentHeader),
     /// The slot was never used.
     Blank,
     /// A later release wrote the slot, and reading it needs this format version.
@@ -97,7 +97,7 @@ pub enum Page {
     Damaged,
 }
 
-impl Head {
+impl SegmentHeader {
     /// The place of a batch at this offset of the segment.
     pub(super) fn place(&self, geometry: Geometry, at: usize) -> Place {
         Place { log: self.log, generation: self.generation, position: geometry.position(self.segment, at) }
@@ -110,7 +110,7 @@ impl Head {
         errors.find_map(|(at, bits)| {
             let mut bytes = damaged;
             bytes[at] ^= bits;
-            if let Page::Head(head) = Page::decode(&bytes) { Some(head) } else { None }
+            if let Page::Header(head) = Page::decode(&bytes) { Some(head) } else { None }
         })
     }
 
@@ -119,7 +119,7 @@ impl Head {
     pub(super) fn sibling_of(&self, geometry: Geometry, slot: &[u8]) -> Option<Self> {
         let batch = slot.get(PAGE_BYTES..).filter(|batch| BATCH_HEAD_BYTES <= batch.len())?;
         let head = Self { segment: u64_at(batch, 16) / geometry.segment_bytes() as u64, ..*self };
-        let is_valid = Page::decode(&head.encode()) == Page::Head(head);
+        let is_valid = Page::decode(&head.encode()) == Page::Header(head);
         (is_valid && BatchHead::decode(head.place(geometry, PAGE_BYTES), batch).is_some()).then_some(head)
     }
 
@@ -157,9 +157,10 @@ impl Page {
         if FORMAT < needed {
             return Self::Newer(needed);
         }
-        let head = Head { log: u64_at(said, 16), segment: u64_at(said, 24), generation: u64_at(said, 32) };
+        let head =
+            SegmentHeader { log: u64_at(said, 16), segment: u64_at(said, 24), generation: u64_at(said, 32) };
         let is_in_range = (1..=COUNTER_MAX / SEGMENT_BYTES as u64).contains(&head.segment);
-        if is_in_range { Self::Head(head) } else { Self::Damaged }
+        if is_in_range { Self::Header(head) } else { Self::Damaged }
     }
 }
 
@@ -319,16 +320,16 @@ mod tests {
 
     #[test]
     fn a_head_is_read_as_it_was_written_or_what_is_wrong_is_told() {
-        let head = Head { log: 1, segment: 2, generation: 3 };
+        let head = SegmentHeader { log: 1, segment: 2, generation: 3 };
         let page = head.encode();
-        assert_eq!((page.len(), Page::decode(&page)), (PAGE_BYTES, Page::Head(head)));
+        assert_eq!((page.len(), Page::decode(&page)), (PAGE_BYTES, Page::Header(head)));
         assert_eq!(Page::decode(&[0; PAGE_BYTES]), Page::Blank);
         assert_eq!(Page::decode(&page[..40]), Page::Damaged);
         for at in 0..HEAD_BYTES {
             let mut changed = page.clone();
             changed[at] ^= 1;
             assert_eq!(Page::decode(&changed), Page::Damaged, "byte {at}");
-            assert_eq!(Head::correct(&changed), Some(head), "byte {at}");
+            assert_eq!(SegmentHeader::correct(&changed), Some(head), "byte {at}");
         }
         let mut newer = page;
         newer[12..16].copy_from_slice(&(FORMAT + 1).to_le_bytes());

@@ -3,7 +3,7 @@
 //! Invariant: replay passes through the node's former states, and only a tail that was not fsynced may be missing.
 //! Any other missing or unreadable data is reported as [`Damage`].
 
-use super::format::{BatchHead, COUNTER_MAX, Head, PAGE_BYTES, Page, pages_of};
+use super::format::{BatchHead, COUNTER_MAX, PAGE_BYTES, Page, SegmentHeader, pages_of};
 use super::integrity::{Gaps, Integrity};
 use super::window::{Apply, InOrder, Replay, ReplayProgress, SegmentBytes};
 use super::{EPOCHS_MAX, Entry, Geometry, Log, Unreadable};
@@ -140,7 +140,7 @@ pub struct Loaded {
     /// The newest generation in the log's segment headers.
     pub generation: Generation,
     /// The header of the newest segment.
-    pub(super) newest: Head,
+    pub(super) newest: SegmentHeader,
     pub(super) first: u64,
     pub(super) segments: Vec<u32>,
     /// The bytes of entries in each segment.
@@ -211,7 +211,7 @@ impl Loaded {
 struct Segment {
     geometry: Geometry,
     slot: u32,
-    head: Head,
+    head: SegmentHeader,
     bytes: SegmentBytes,
 }
 
@@ -341,7 +341,8 @@ pub fn load_windows(
         evidence[0] ^= 1;
         loaded.tail.1.extend(evidence);
     } else if let Some(&next) = catalogue.begun.last().filter(|_| last_batch.is_last) {
-        let next = read_segment(slots, (next, Head { segment: head.segment + 1, ..head }), newest.bytes)?;
+        let next =
+            read_segment(slots, (next, SegmentHeader { segment: head.segment + 1, ..head }), newest.bytes)?;
         loaded.is_torn = last_batch.is_followed_in(geometry, next.head.segment, &next.bytes.0[PAGE_BYTES..]);
     }
     Ok(Some(loaded))
@@ -396,7 +397,7 @@ pub fn read_newest_entry(
 /// Reads a segment into the memory of an earlier one.
 fn read_segment(
     slots: &mut dyn Slots,
-    (slot, head): (u32, Head),
+    (slot, head): (u32, SegmentHeader),
     mut bytes: SegmentBytes,
 ) -> Result<Segment, Damage> {
     let geometry = slots.geometry();
@@ -468,7 +469,7 @@ fn apply_segment(
 pub(super) struct Catalogue {
     pub(super) generation: Generation,
     /// Slots and their heads, by the number of the segment.
-    pub(super) segments: BTreeMap<u64, (u32, Head)>,
+    pub(super) segments: BTreeMap<u64, (u32, SegmentHeader)>,
     pub(super) damaged: Vec<u32>,
     /// Slots of segments that were begun and hold nothing, the newest first.
     begun: Vec<u32>,
@@ -476,13 +477,13 @@ pub(super) struct Catalogue {
 
 impl Catalogue {
     fn read(slots: &mut dyn Slots) -> Result<Option<Self>, Damage> {
-        let mut heads: Vec<(u32, Head)> = Vec::new();
+        let mut heads: Vec<(u32, SegmentHeader)> = Vec::new();
         let mut damaged = Vec::new();
         let mut page = Vec::new();
         for slot in 0..slots.count() {
             slots.read(slot, PAGE_BYTES, &mut page).map_err(|source| Damage::Unreadable { slot, source })?;
             match Page::decode(&page) {
-                Page::Head(head) => heads.push((slot, head)),
+                Page::Header(head) => heads.push((slot, head)),
                 Page::Blank => {}
                 Page::Newer(format) => return Err(Damage::Newer { slot, format }),
                 Page::Damaged => damaged.push(slot),
@@ -508,12 +509,12 @@ impl Catalogue {
     }
 
     /// Orders the headers of these slots, which must belong to one log.
-    pub(super) fn of(heads: Vec<(u32, Head)>, damaged: Vec<u32>) -> Result<Self, Damage> {
+    pub(super) fn of(heads: Vec<(u32, SegmentHeader)>, damaged: Vec<u32>) -> Result<Self, Damage> {
         if let Some(&(slot, _)) = heads.iter().find(|(_, head)| head.log != heads[0].1.log) {
             return Err(Damage::Foreign { slot });
         }
         let generation = heads.iter().map(|(_, head)| head.generation).max().unwrap_or_default();
-        let mut segments: BTreeMap<u64, (u32, Head)> = BTreeMap::new();
+        let mut segments: BTreeMap<u64, (u32, SegmentHeader)> = BTreeMap::new();
         for (slot, head) in heads {
             if COUNTER_MAX < head.generation {
                 return Err(Damage::Lost { slot, at: 0 });
@@ -555,7 +556,7 @@ impl Catalogue {
             self.segments.insert(number, (slot, head));
             return Ok(Some((segment, last_batch, end)));
         }
-        // Only the first segment of a log is begun while no other one holds anything.
+        // No segment has a batch. That is valid only for a new log, which starts at segment 1; otherwise its predecessor is lost.
         match oldest_begun {
             Some(number) if 1 < number => Err(self.missing(number - 1)),
             _ => Ok(None),

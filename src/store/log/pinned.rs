@@ -3,7 +3,7 @@
 //! Invariant: an entry is returned only from a batch whose checksum holds for its position. The checksum covers the log's
 //! ID and the segment's number, so a slot that was reused after its pin ended reads as damaged, never as other data.
 
-use super::format::{BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Page, Place};
+use super::format::{BATCH_HEAD_BYTES, BatchHead, PAGE_BYTES, Page, Place, SegmentHeader};
 use super::{Entry, Geometry, Location};
 use std::collections::BTreeSet;
 use std::io;
@@ -65,7 +65,7 @@ pub struct PinnedReader<'a> {
     pinned: &'a PinnedLog,
     read: ReadSlot<'a>,
     /// The header of the segment that was read last.
-    head: Option<Head>,
+    head: Option<SegmentHeader>,
     /// The locators of the batch that was read last and of its successor.
     batch: Range<Locator>,
     entries: Vec<u8>,
@@ -125,7 +125,7 @@ impl<'a> PinnedReader<'a> {
         let mut bytes = vec![0; PAGE_BYTES];
         if self.head.is_none_or(|head| head.segment != segment) {
             (self.read)(slot, 0, &mut bytes).ok()?;
-            let Page::Head(head) = Page::decode(&bytes) else { return None };
+            let Page::Header(head) = Page::decode(&bytes) else { return None };
             self.head = Some(head);
         }
         (self.read)(slot, at, &mut bytes).ok()?;

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the slot with the mark is replaced first, so a crash cannot leave a log that has lost entries and looks whole.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, RECREATED_MAGIC, pages_of};
+use super::format::{BatchHead, PAGE_BYTES, Page, RECREATED_MAGIC, SegmentHeader, pages_of};
 use super::load::Catalogue;
 use super::{Damage, Entry, Geometry, Integrity, Slots, is_damage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ enum Patch {
     /// An empty batch in each of these pages.
     Batches {
         pages: Range<usize>,
-        segment: Head,
+        segment: SegmentHeader,
         batch: BatchHead,
     },
 }
@@ -105,7 +105,7 @@ impl RepairPlan {
     }
 
     /// Begins a segment in a free or a new slot.
-    fn begin(&mut self, head: Head) -> (u32, Head) {
+    fn begin(&mut self, head: SegmentHeader) -> (u32, SegmentHeader) {
         let slot = self.free.pop().unwrap_or(self.count);
         self.count = self.count.max(slot + 1);
         self.patch(slot, [Patch::ZerosFrom(0), Patch::Bytes { at: 0, bytes: head.encode() }]);
@@ -113,7 +113,7 @@ impl RepairPlan {
     }
 
     /// Makes an empty batch the last thing in a slot.
-    fn end_with(&mut self, (slot, segment): (u32, Head), at: usize, batch: BatchHead) {
+    fn end_with(&mut self, (slot, segment): (u32, SegmentHeader), at: usize, batch: BatchHead) {
         let at = at.min(self.geometry.segment_bytes() - PAGE_BYTES);
         let batch = BatchHead { durable: self.geometry.position(segment.segment, at), ..batch };
         self.patch(
@@ -125,7 +125,7 @@ impl RepairPlan {
     /// Fills the gaps before a segment's batches. Advances `previous` to the last batch, and returns where that ends.
     fn fill_gaps(
         &mut self,
-        (slot, segment): (u32, Head),
+        (slot, segment): (u32, SegmentHeader),
         remains: Remains,
         bytes: &[u8],
         previous: &mut BatchHead,
@@ -154,19 +154,20 @@ impl Planner<'_> {
         for slot in 0..self.plan.count {
             self.read(slot, PAGE_BYTES)?;
             match Page::decode(&self.bytes) {
-                Page::Head(head) => heads.push((slot, head)),
+                Page::Header(head) => heads.push((slot, head)),
                 Page::Newer(format) => return Err(Damage::Newer { slot, format }),
                 Page::Blank | Page::Damaged => headless.push(slot),
             }
         }
-        let processes: BTreeMap<u64, Head> = heads.iter().map(|(_, head)| (head.generation, *head)).collect();
+        let processes: BTreeMap<u64, SegmentHeader> =
+            heads.iter().map(|(_, head)| (head.generation, *head)).collect();
         let mut damaged = Vec::new();
         for slot in headless {
             let is_blank = self.read(slot, self.plan.geometry.segment_bytes())?
                 && (Page::decode(&self.bytes) == Page::Blank || self.bytes.starts_with(&RECREATED_MAGIC));
             let inferred =
                 processes.values().find_map(|other| other.sibling_of(self.plan.geometry, &self.bytes));
-            if let Some(head) = inferred.or_else(|| Head::correct(&self.bytes)) {
+            if let Some(head) = inferred.or_else(|| SegmentHeader::correct(&self.bytes)) {
                 self.plan.patch(slot, [Patch::Bytes { at: 0, bytes: head.encode() }]);
                 heads.push((slot, head));
             } else if !is_blank {
@@ -180,7 +181,7 @@ impl Planner<'_> {
     fn repair(&mut self, mut catalogue: Catalogue, new_id: u64) -> Result<(), Damage> {
         let log = catalogue.segments.values().next().map_or(new_id, |(_, head)| head.log);
         let generation = catalogue.generation + 1;
-        let new_head = |segment| Head { log, segment, generation };
+        let new_head = |segment| SegmentHeader { log, segment, generation };
         let Some((newest, last)) = self.first_written(catalogue.segments.values().rev(), <[_]>::last)? else {
             self.start_over(&catalogue, new_head(1));
             return Ok(());
@@ -203,7 +204,7 @@ impl Planner<'_> {
     }
 
     /// Replaces a log that has no readable batch by an empty one that is marked as salvaged.
-    fn start_over(&mut self, catalogue: &Catalogue, head: Head) {
+    fn start_over(&mut self, catalogue: &Catalogue, head: SegmentHeader) {
         let lost =
             catalogue.segments.values().map(|(slot, _)| *slot).chain(catalogue.damaged.iter().copied());
         let lost: Vec<u32> = lost.collect();
@@ -219,7 +220,7 @@ impl Planner<'_> {
     }
 
     /// Lists the slots without a needed segment. The `preferred` ones are used first.
-    fn find_free(&mut self, segments: &BTreeMap<u64, (u32, Head)>, preferred: &[u32]) {
+    fn find_free(&mut self, segments: &BTreeMap<u64, (u32, SegmentHeader)>, preferred: &[u32]) {
         let used: BTreeSet<u32> = segments.values().map(|(slot, _)| *slot).collect();
         self.plan.free = (0..self.plan.count).rev().filter(|slot| !used.contains(slot)).collect();
         self.plan.free.compact_sort_by_key(|slot| preferred.contains(slot));
@@ -228,8 +229,8 @@ impl Planner<'_> {
     /// Repairs a segment that has a successor. It gets `new_head` if it was not found.
     fn repair_closed(
         &mut self,
-        found: Option<(u32, Head)>,
-        new_head: Head,
+        found: Option<(u32, SegmentHeader)>,
+        new_head: SegmentHeader,
         previous: &mut BatchHead,
     ) -> Result<(), Damage> {
         let (segment, remains) = match found {
@@ -248,9 +249,9 @@ impl Planner<'_> {
     /// Repairs the newest segment with a batch and those that were `begun` after it, and marks the log if necessary.
     fn repair_end(
         &mut self,
-        newest: (u32, Head),
-        begun: &BTreeMap<u64, (u32, Head)>,
-        next_head: Head,
+        newest: (u32, SegmentHeader),
+        begun: &BTreeMap<u64, (u32, SegmentHeader)>,
+        next_head: SegmentHeader,
         mut last: BatchHead,
     ) -> Result<(), Damage> {
         let remains = self.remains(newest)?;
@@ -290,7 +291,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn mark(&mut self, segment: (u32, Head), at: usize, last: BatchHead) {
+    fn mark(&mut self, segment: (u32, SegmentHeader), at: usize, last: BatchHead) {
         self.plan.end_with(segment, at, BatchHead { integrity: Integrity::Salvaged, is_last: false, ..last });
         self.plan.marked = Some(segment.0);
     }
@@ -298,7 +299,7 @@ impl Planner<'_> {
     /// The number of the first of these segments that has batches, and the batch that `pick` chooses.
     fn first_written<'a>(
         &mut self,
-        segments: impl Iterator<Item = &'a (u32, Head)>,
+        segments: impl Iterator<Item = &'a (u32, SegmentHeader)>,
         pick: impl Fn(&[(Range<usize>, BatchHead)]) -> Option<&(Range<usize>, BatchHead)>,
     ) -> Result<Option<(u64, BatchHead)>, Damage> {
         for segment in segments {
@@ -309,7 +310,7 @@ impl Planner<'_> {
         Ok(None)
     }
 
-    fn remains(&mut self, (slot, head): (u32, Head)) -> Result<Remains, Damage> {
+    fn remains(&mut self, (slot, head): (u32, SegmentHeader)) -> Result<Remains, Damage> {
         let mut remains = Remains {
             is_readable: self.read(slot, self.plan.geometry.segment_bytes())?,
             ..Remains::default()

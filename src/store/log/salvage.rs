@@ -3,7 +3,7 @@
 //! [`super::load`] refuses such a log, because a lost tombstone resurrects its key. An operator without another copy
 //! may want the rest anyway.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page, Place, RECREATED_MAGIC, pages_of};
+use super::format::{BatchHead, PAGE_BYTES, Page, Place, RECREATED_MAGIC, SegmentHeader, pages_of};
 use super::load::{Slots, slot_name};
 use super::{Entry, Geometry, Integrity};
 use std::cmp::Reverse;
@@ -36,13 +36,13 @@ pub fn salvage<E>(
 ) -> Result<Salvaged, E> {
     let geometry = slots.geometry();
     let mut salvaged = Salvaged::default();
-    let mut logs: BTreeMap<u64, Vec<(u32, Head)>> = BTreeMap::new();
+    let mut logs: BTreeMap<u64, Vec<(u32, SegmentHeader)>> = BTreeMap::new();
     let mut bytes = Vec::new();
     for slot in 0..slots.count() {
         match slots.read(slot, PAGE_BYTES, &mut bytes).map(|()| Page::decode(&bytes)) {
             Ok(Page::Blank) => {}
             Ok(Page::Damaged) if bytes.starts_with(&RECREATED_MAGIC) => {}
-            Ok(Page::Head(head)) => logs.entry(head.log).or_default().push((slot, head)),
+            Ok(Page::Header(head)) => logs.entry(head.log).or_default().push((slot, head)),
             Ok(Page::Newer(_) | Page::Damaged) | Err(_) => salvaged.damaged.push(slot_name(slot)),
         }
     }
@@ -50,11 +50,11 @@ pub fn salvage<E>(
     let own = logs.iter().max_by_key(|(_, slots)| (slots.len(), Reverse(slots[0].0))).map(|(log, _)| *log);
     let own = own.and_then(|log| logs.remove(&log)).unwrap_or_default();
     salvaged.damaged.extend(logs.values().flatten().map(|(slot, _)| slot_name(*slot)));
-    let mut segments: BTreeMap<u64, (u32, Head)> = BTreeMap::new();
+    let mut segments: BTreeMap<u64, (u32, SegmentHeader)> = BTreeMap::new();
     for (slot, head) in own {
         let known = segments.entry(head.segment).or_insert((slot, head));
         // Of two slots with the same segment, prefer the later generation, and then the one whose batches reach further.
-        let mut age = |(slot, head): (u32, Head)| {
+        let mut age = |(slot, head): (u32, SegmentHeader)| {
             read_if_possible(slots, slot, &mut bytes);
             (head.generation, batches(geometry, &head, &bytes).last().map(|(at, ..)| at))
         };
@@ -118,10 +118,10 @@ fn read_if_possible(slots: &mut dyn Slots, slot: u32, bytes: &mut Vec<u8>) {
 /// All valid batches of a segment, as (offset, header, entries). Damaged pages are skipped.
 fn batches<'a>(
     geometry: Geometry,
-    head: &Head,
+    head: &SegmentHeader,
     bytes: &'a [u8],
 ) -> impl Iterator<Item = (usize, BatchHead, &'a [u8])> + use<'a> {
-    let Head { log, segment, generation } = *head;
+    let SegmentHeader { log, segment, generation } = *head;
     let mut at = PAGE_BYTES;
     std::iter::from_fn(move || {
         while at < bytes.len() {

@@ -2,7 +2,7 @@
 //!
 //! It pins nothing. A slot that is reused during a read looks damaged, so a failure counts only if the log still has the segment.
 
-use super::format::{BatchHead, Head, PAGE_BYTES, Page};
+use super::format::{BatchHead, PAGE_BYTES, Page, SegmentHeader};
 use super::{Geometry, Log, ReadSlot, is_damage};
 use std::io;
 use violet_base::time::Duration;
@@ -16,7 +16,7 @@ pub struct Scrubber {
     /// The newest segment when the pass began, so that it ends however fast the log grows.
     last_segment: Option<u64>,
     segment: u64,
-    head: Option<Head>,
+    head: Option<SegmentHeader>,
     /// Bytes that were read and not verified yet, and their offset in the slot.
     pending: Vec<u8>,
     at: usize,
@@ -89,9 +89,9 @@ impl Scrubber {
     /// Verifies and drops the complete batches that are pending. Returns whether the segment is done.
     fn verify(&mut self, geometry: Geometry, log: u64, end: usize) -> Result<bool, Flaw> {
         let start = self.at;
-        let head = match self.head.map_or_else(|| Page::decode(&self.pending), Page::Head) {
-            Page::Head(head) if (head.log, head.segment) == (log, self.segment) => head,
-            Page::Head(_) | Page::Blank | Page::Newer(_) | Page::Damaged => return Err(Flaw::Corrupt(0)),
+        let head = match self.head.map_or_else(|| Page::decode(&self.pending), Page::Header) {
+            Page::Header(head) if (head.log, head.segment) == (log, self.segment) => head,
+            Page::Header(_) | Page::Blank | Page::Newer(_) | Page::Damaged => return Err(Flaw::Corrupt(0)),
         };
         (self.head, self.at) = (Some(head), start.max(PAGE_BYTES));
         while let rest @ [_, ..] = &self.pending[self.at - start..] {

@@ -323,7 +323,7 @@ fn whoever_accepts_a_loss_is_told_all_of_it() {
     let (entries, damaged, missing) = lost_after(middle, SEGMENT_BYTES / 2, vec![0; SEGMENT_BYTES / 2]);
     assert!(entries < 20 && damaged == [slot_name(middle)] && missing == 0, "an end: {damaged:?}, {missing}");
     // Logs of these tests have other names.
-    let foreign = Head { log: 0, segment: 2, generation: u64::MAX };
+    let foreign = SegmentHeader { log: 0, segment: 2, generation: u64::MAX };
     assert_eq!(lost_after(free, 0, foreign.encode()), (20, vec![slot_name(free)], 0));
     // A copy of the newest slot from when nothing was in it yet.
     let mut page = Vec::new();

@@ -13,7 +13,7 @@ mod reclaim;
 mod repair;
 mod retry;
 
-use super::format::{BATCH_HEAD_BYTES, BatchHead, Head, PAGE_BYTES, Place, pages_of};
+use super::format::{BATCH_HEAD_BYTES, BatchHead, PAGE_BYTES, Place, SegmentHeader, pages_of};
 use super::load::{Epoch, Loaded};
 use super::{Batch, EPOCHS_MAX, Geometry, Integrity, Log, Pressure, Space};
 use std::collections::VecDeque;
@@ -543,7 +543,7 @@ impl Writer {
         );
         self.write_tail();
         let segment = self.first + self.segments.len() as u64;
-        let head = Head { log: self.log, segment, generation: self.generation };
+        let head = SegmentHeader { log: self.log, segment, generation: self.generation };
         self.tasks.push_back((Task::Write { slot, at: 0, bytes: head.encode() }, Then::Nothing));
         let Some(&old) = self.segments.back() else {
             return self.tasks.push_back((Task::Sync { slot }, Then::Next(slot)));

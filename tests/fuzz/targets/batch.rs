@@ -3,7 +3,7 @@
 use super::wire::{FORMATS, ID, check_reply, check_request, envelope, payload};
 use super::{VALUE, encoded, key, push_chunk, tagged};
 use std::sync::Arc;
-use violet::requests::pieces::{PIECES_BYTES_MAX, Pieces};
+use violet::requests::pieces::{PIECES_BYTES_MAX, PartialBatches};
 use violet::storage::Budget;
 use violet::time::{Duration, Instant};
 use violet_client::wire::batch::request_pieces::Piece;
@@ -41,7 +41,7 @@ fn check_requests(format: Format, datagram: &[u8]) -> Option<()> {
 
 fn check_pieces(datagrams: &[u8]) -> Option<()> {
     let (budget, mut now, mut completed) = (Arc::new(Budget::new(1 << 30)), Instant::ZERO, None);
-    let mut pieces = Pieces::new(Arc::clone(&budget));
+    let mut pieces = PartialBatches::new(Arc::clone(&budget));
     for datagram in batch::requests_in(datagrams).ok()? {
         let (piece, host) = (Piece::decode(Format::Raw, datagram)?, datagram[0]);
         for format in FORMATS {

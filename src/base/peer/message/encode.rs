@@ -299,7 +299,7 @@ impl Message<'_> {
                 push_u64(out, *token);
                 out.push(u8::from(*unknown));
                 push_version(out, *version);
-                push_content(out, *value, form.is_structured());
+                push_content(out, *value, form.is_set_or_item());
             }
             Self::Probe { stamp, late } => {
                 out.push(40);

@@ -33,7 +33,8 @@ pub(super) enum RemovedBy {
 }
 
 impl Fencing {
-    /// Records the members that a new layout removes. `side` compares the number of those that stay with that of the absent ones.
+    /// Records the members that a new layout removes. `side` is `Greater` if the members that stay outnumber the absent ones,
+    /// and `Equal` if they are exactly half. A minority sends no notices.
     pub(crate) fn note_removals(&self, removed: impl Iterator<Item = MemberId>, side: Ordering) {
         let by = if side.is_eq() { RemovedBy::Half } else { RemovedBy::Majority(self.states.round()) };
         let mut removals = self.removals.lock();

@@ -12,7 +12,8 @@ const TIME_PER_QUERY: Duration = Duration::from_millis(4);
 #[derive(Debug, Default)]
 pub(super) struct Broadcasts {
     last_at: Option<Instant>,
-    /// The other members that have had a reason to broadcast since `last_at`.
+    /// The other members that have reported an impairment or unanswered probes since `last_at`. They query all members
+    /// too, so each one lengthens this node's interval.
     suspicious: VecSet<MemberId>,
 }
 

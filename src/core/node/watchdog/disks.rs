@@ -38,7 +38,8 @@ impl Disks {
     }
 }
 
-/// Makes the log fsync. A full log keeps its last pages for deletes.
+/// Makes the log fsync, so that its disk can be timed. An idle log has nothing to fsync, so it gets an entry without effect,
+/// unless it is full: its last pages are reserved for deletes.
 pub(super) fn probe(log: &Log) {
     if log.end() <= log.durable_offset() && !log.is_full() && !log.is_behind() {
         log.append(&Entry::Done { request: RequestKey(0), time: 0, status: 0 });

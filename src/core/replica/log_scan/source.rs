@@ -124,7 +124,7 @@ impl Source<'_> {
             (meta.version, meta.removed, meta.form) == (version, value.is_none(), form)
                 && !self.replica.is_evicted(&meta)
         });
-        is_current.then_some(Copied { partition, key, version, value, is_set: form.is_structured() })
+        is_current.then_some(Copied { partition, key, version, value, is_set: form.is_set_or_item() })
     }
 }
 

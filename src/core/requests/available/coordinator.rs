@@ -36,7 +36,7 @@ use super::reply_cache::{Admission, Cost, ReplyCache, RequestId};
 use super::waiter::Waiter;
 use crate::cluster::Turn;
 use crate::replica::state::Candidacy;
-use crate::requests::op::{Change, Client, Op};
+use crate::requests::op::{Change, Op, Requester};
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::cold::Waiters;
 use crate::requests::shared::commit::Evidence;
@@ -129,7 +129,7 @@ impl Coordinator {
     }
 
     /// Deduplicates a mutation.
-    fn admit(&self, turn: &mut Turn<'_>, client: &Client, request: RequestKey, cost: Cost) -> Admitted {
+    fn admit(&self, turn: &mut Turn<'_>, client: &Requester, request: RequestKey, cost: Cost) -> Admitted {
         match self.reply_cache.begin(turn.now, RequestId::new(request, client.id), cost) {
             Admission::New => return Admitted::New,
             Admission::Known(_) if inject!(self.shared.replica, no_dedup) => return Admitted::New,
@@ -176,7 +176,7 @@ impl Coordinator {
     }
 
     /// WIPEOUT: erases this node's data, at most once per request.
-    pub(super) fn wipe(&self, turn: &mut Turn<'_>, client: &Client, request: RequestKey) {
+    pub(super) fn wipe(&self, turn: &mut Turn<'_>, client: &Requester, request: RequestKey) {
         if self.shared.replica.journal.is_read_only() {
             // The data would be back after a restart.
             turn.outbox.count(Metric::RefusedReadOnly);

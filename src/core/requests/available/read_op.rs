@@ -2,7 +2,7 @@
 //!
 //! Invariant: it never selects a value older than a reported tombstone, and "unknown" never counts as a miss.
 
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use crate::requests::shared::InlineVec;
 use smallvec::smallvec;
 use violet_base::ids::{MemberId, RequestKey, Version};
@@ -13,7 +13,7 @@ use violet_wire::Key;
 /// A read that waits for replicas.
 #[derive(Clone, Debug)]
 pub struct ReadOp {
-    pub(super) client: Client,
+    pub(super) client: Requester,
     pub(super) key: Key,
     pub(super) request: RequestKey,
     pub(super) role: ReadRole,
@@ -260,7 +260,7 @@ mod tests {
     }
 
     fn read_of(quorum: bool, states: &[AskedState]) -> ReadOp {
-        let client = Client::new(ReplyRoute::proxied(ReplyTo::Discard), Format::Raw, MessageId([0; 16]));
+        let client = Requester::new(ReplyRoute::proxied(ReplyTo::Discard), Format::Raw, MessageId([0; 16]));
         let asked = (1..).zip(states).map(|(id, state)| Asked {
             member: MemberId(id << 48),
             current_replica: true,

@@ -6,7 +6,7 @@ use super::Requests;
 use crate::cluster::Turn;
 use crate::outbox::{Bundling, Datagram};
 use crate::requests::access::Trust;
-use crate::requests::op::{Client, Decoded, Op, ReplyRoute, ReplyTo, decode_into};
+use crate::requests::op::{Decoded, Op, ReplyRoute, ReplyTo, Requester, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::Batch;
 use violet_base::ids::RequestKey;
@@ -32,7 +32,7 @@ impl Requests {
         // A retry runs again, and the batch of the first attempt takes its reply.
         let token = RequestKey::of(op.datagram).short();
         let reply_to = ReplyTo::BatchSlot { batch: token, place: 0 };
-        let read = Op { client: Client { reply_to, needs_proxy: true, ..op.client }, ..*op };
+        let read = Op { client: Requester { reply_to, needs_proxy: true, ..op.client }, ..*op };
         turn.outbox.count(Metric::BatchedRequests);
         let batch = Batch::new(token, op.client, Overflow::Cut, 1, turn.outbox.reply_buffer());
         self.start(turn, (trust.permission, &datagram.from), &[read], datagram.received_at, Some(batch));
@@ -44,7 +44,7 @@ impl Requests {
         turn: &mut Turn<'_>,
         datagram: &Datagram<'_>,
         trust: Trust,
-        sender: &Client,
+        sender: &Requester,
     ) {
         let value = wire::batch::value_of(sender.format, datagram.bytes).unwrap_or_default();
         self.run_batch(turn, (datagram, trust), sender, value, Overflow::of(sender.format, datagram.bytes));
@@ -56,7 +56,7 @@ impl Requests {
         turn: &mut Turn<'_>,
         datagram: &Datagram<'_>,
         trust: Trust,
-        sender: &Client,
+        sender: &Requester,
     ) {
         let Some(piece) = Piece::decode(sender.format, datagram.bytes) else {
             return self.shared.answer_status(turn, sender, Status::Malformed);
@@ -77,7 +77,7 @@ impl Requests {
         &self,
         turn: &mut Turn<'_>,
         (datagram, trust): (&Datagram<'_>, Trust),
-        sender: &Client,
+        sender: &Requester,
         value: &[u8],
         overflow: Overflow,
     ) {

@@ -4,7 +4,7 @@ use super::Requests;
 use crate::cluster::Turn;
 use crate::outbox::Datagram;
 use crate::requests::access::{Trust, admin_command_name};
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use crate::requests::shared::placement_queries::list_members;
 use violet_base::ids::RequestKey;
 use violet_base::metrics::Metric;
@@ -16,9 +16,9 @@ use violet_wire::{Operation, Response, Status};
 #[derive(Clone, Copy, Debug)]
 pub enum NodeRequest {
     /// Report statistics.
-    Stats(Client),
+    Stats(Requester),
     /// Hand off all data and leave the cluster.
-    Leave(Client),
+    Leave(Requester),
 }
 
 impl Requests {
@@ -28,7 +28,7 @@ impl Requests {
         turn: &mut Turn<'_>,
         datagram: &Datagram<'_>,
         trust: Trust,
-        client: &Client,
+        client: &Requester,
         command: &Operation<'_>,
     ) -> Option<NodeRequest> {
         let shared = &*self.shared;

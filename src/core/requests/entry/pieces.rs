@@ -21,7 +21,7 @@ const KEPT_FOR: Duration = Duration::from_secs(2);
 
 /// The incomplete batches of a node. Only pieces with equal senders are joined.
 #[derive(Debug)]
-pub struct Pieces<Sender> {
+pub struct PartialBatches<Sender> {
     /// Oldest first.
     partials: VecDeque<Partial<Sender>>,
     bytes: usize,
@@ -44,7 +44,7 @@ fn charge_of(whole: Whole) -> usize {
     whole.bytes().max(CHARGE_MIN)
 }
 
-impl<Sender: PartialEq> Pieces<Sender> {
+impl<Sender: PartialEq> PartialBatches<Sender> {
     /// An empty buffer that takes its memory from this budget.
     #[must_use]
     pub fn new(budget: Arc<Budget>) -> Self {
@@ -133,7 +133,7 @@ mod tests {
     use violet_wire::batch::Batch;
 
     /// Adds some of the three pieces of a 16 KiB batch from a port of a host. Returns whether they complete it.
-    fn add(pieces: &mut Pieces<(u8, u8)>, (host, port): (u8, u8), indexes: &[usize]) -> bool {
+    fn add(pieces: &mut PartialBatches<(u8, u8)>, (host, port): (u8, u8), indexes: &[usize]) -> bool {
         let mut batch = Batch::default();
         batch.push(&(0..16_382).map(|at| (at % 251) as u8).collect::<Vec<_>>());
         let cut: Vec<_> = batch.cut(6_000).collect();
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn pieces_of_one_sender_join_in_any_order_until_they_expire() {
-        let pieces = &mut Pieces::new(Arc::new(Budget::new(1 << 30)));
+        let pieces = &mut PartialBatches::new(Arc::new(Budget::new(1 << 30)));
         assert!(
             !add(pieces, (1, 1), &[2, 2, 0]) && !add(pieces, (1, 2), &[1]) && add(pieces, (1, 1), &[0, 1])
         );
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_host_displaces_only_its_own_batches() {
-        let pieces = &mut Pieces::new(Arc::new(Budget::new(1 << 30)));
+        let pieces = &mut PartialBatches::new(Arc::new(Budget::new(1 << 30)));
         add(pieces, (1, 1), &[0]);
         (0..200).for_each(|port| assert!(!add(pieces, (2, port), &[0])));
         assert!(add(pieces, (1, 1), &[1, 2]));
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn many_hosts_stay_within_the_total_and_a_full_node_still_joins() {
         for (budget, expected) in [(1 << 30, PIECES_BYTES_MAX), (0, HOST_BYTES_MAX)] {
-            let pieces = &mut Pieces::new(Arc::new(Budget::new(budget)));
+            let pieces = &mut PartialBatches::new(Arc::new(Budget::new(budget)));
             (0..200).for_each(|host| assert!(!add(pieces, (host, 1), &[0])));
             assert_eq!(pieces.budget.used_bytes(), expected);
             assert!(add(pieces, (1, 2), &[0, 1, 2]));

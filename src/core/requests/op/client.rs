@@ -16,7 +16,7 @@ const ENCRYPTED_PORT: u16 = CONNECTION_PORT + 1;
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Client {
+pub struct Requester {
     pub(crate) reply_to: ReplyTo,
     /// The front end's address to which the client sent the request.
     pub(crate) asked: OwnAddress,
@@ -33,7 +33,7 @@ pub struct Client {
     pub(crate) mutates: bool,
 }
 
-/// What is known of a [`Client`] before its request is decoded. Nesting it there would pad every pending operation.
+/// What is known of a [`Requester`] before its request is decoded. Nesting it there would pad every pending operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyRoute {
     pub(crate) to: ReplyTo,
@@ -71,7 +71,7 @@ pub(crate) enum ReplyShape {
     Item,
 }
 
-impl Client {
+impl Requester {
     /// The sender of a request that changes nothing.
     #[inline]
     pub(crate) fn new(route: ReplyRoute, format: Format, id: MessageId) -> Self {

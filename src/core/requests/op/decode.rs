@@ -1,6 +1,6 @@
 //! Decodes a client's datagram, for all entry points.
 
-use super::{Action, Client, Op, ReplyRoute, ReplyShape, ReplyTo, is_extended};
+use super::{Action, Op, ReplyRoute, ReplyShape, ReplyTo, Requester, is_extended};
 use crate::cluster::ClusterView;
 use violet_base::metrics::Metric;
 use violet_wire::item::{self, Command};
@@ -13,11 +13,11 @@ use violet_wire::{Format, Key, MessageId, Operation, Status};
 pub(crate) enum Decoded<'a, T = Op<'a>> {
     Op(T),
     /// Several requests, which are still encoded.
-    Batch(Client),
+    Batch(Requester),
     /// A command without a key, which concerns the node.
-    Command(Client, Operation<'a>),
+    Command(Requester, Operation<'a>),
     /// It must be refused with this status.
-    Invalid(Client, Status),
+    Invalid(Requester, Status),
     /// It cannot be answered, for the reason that this metric counts.
     Dropped(Metric),
 }
@@ -46,13 +46,13 @@ pub(crate) fn decode_into<'a, T>(
     let request = match &request {
         Ok(request) => request,
         Err(Rejected::Answer { format, id, status }) => {
-            return Decoded::Invalid(Client::new(route, *format, *id), *status);
+            return Decoded::Invalid(Requester::new(route, *format, *id), *status);
         }
         Err(Rejected::Drop(DropReason::TooShort)) => return Decoded::Dropped(Metric::DroppedTooShort),
         Err(Rejected::Drop(DropReason::Checksum)) => return Decoded::Dropped(Metric::DroppedChecksum),
         Err(Rejected::Drop(DropReason::NotProtobuf)) => return Decoded::Dropped(Metric::DroppedNotProtobuf),
     };
-    let client = Client::new(route, request.format, request.id);
+    let client = Requester::new(route, request.format, request.id);
     Decoded::Op(match &request.operation {
         Operation::Get { key } => take(Op::new(view, client, key, Action::Get, datagram)),
         Operation::GetSiblings { key } => take(Op::new(view, client, key, Action::GetSiblings, datagram)),
@@ -68,17 +68,17 @@ pub(crate) fn decode_into<'a, T>(
                 if is_extended(command.verb) && !matches!(client.reply_to, ReplyTo::Connection(_)) =>
             {
                 return Decoded::Invalid(
-                    Client { shape: ReplyShape::Item, ..client },
+                    Requester { shape: ReplyShape::Item, ..client },
                     Status::UnknownCommand,
                 );
             }
             Ok((key, command)) => take(Op::new(view, client, key, Action::Item(*command), datagram)),
-            Err(status) => return Decoded::Invalid(Client { shape: ReplyShape::Item, ..client }, *status),
+            Err(status) => return Decoded::Invalid(Requester { shape: ReplyShape::Item, ..client }, *status),
         },
         Operation::Unknown(wire::batch::COMMAND) => return Decoded::Batch(client),
         command => {
             return Decoded::Command(
-                Client { mutates: matches!(command, Operation::Wipeout), ..client },
+                Requester { mutates: matches!(command, Operation::Wipeout), ..client },
                 *command,
             );
         }
@@ -123,15 +123,15 @@ impl<'a> Op<'a> {
         command: Command<'a>,
         datagram: &'a [u8],
     ) -> Self {
-        let client = Client::new(ReplyRoute::proxied(to), Format::Raw, id);
+        let client = Requester::new(ReplyRoute::proxied(to), Format::Raw, id);
         Self::new(view, client, key, Action::Item(command), datagram)
     }
 
     #[inline(always)]
-    fn new(view: &ClusterView, client: Client, key: &Key, action: Action<'a>, datagram: &'a [u8]) -> Self {
+    fn new(view: &ClusterView, client: Requester, key: &Key, action: Action<'a>, datagram: &'a [u8]) -> Self {
         let partition = view.partition_of(key.as_bytes());
         let shape = if matches!(action, Action::Item(_)) { ReplyShape::Item } else { ReplyShape::Plain };
-        let client = Client { shape, mutates: action.change().is_some(), ..client };
+        let client = Requester { shape, mutates: action.change().is_some(), ..client };
         Self { client, key: *key, partition, action, datagram }
     }
 }

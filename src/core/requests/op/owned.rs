@@ -1,6 +1,6 @@
 //! An operation that outlives its receive buffer. It keeps the positions of its fields, so it is not decoded again.
 
-use super::{Action, Client, Op, ReplyTo};
+use super::{Action, Op, ReplyTo, Requester};
 use crate::cluster::ClusterView;
 use std::ops::Range;
 use violet_wire::item::Command;
@@ -56,7 +56,7 @@ impl OwnedOp {
         with_bytes(&self.fields, datagram, &datagram[self.qualifier.clone()], &datagram[self.value.clone()])
     }
 
-    pub(crate) fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Requester {
         &self.fields.client
     }
 }

@@ -6,7 +6,7 @@ use super::RequestContext;
 use super::commit::Evidence;
 use crate::cluster::Turn;
 use crate::replica::state::Join;
-use crate::requests::op::{Client, ReplyTo};
+use crate::requests::op::{ReplyTo, Requester};
 use violet_base::ids::OwnAddress;
 use violet_base::metrics::Metric;
 use violet_base::peer::RETIRED_REPLIES_SINCE;
@@ -20,7 +20,7 @@ pub(crate) const RETIRED: Status = Status::Other(0x7b);
 
 impl RequestContext {
     /// Replies with a status.
-    pub fn answer_status(&self, turn: &mut Turn<'_>, client: &Client, status: Status) {
+    pub fn answer_status(&self, turn: &mut Turn<'_>, client: &Requester, status: Status) {
         let response = Response::of_status(client.id, status);
         if matches!(status, Status::InternalFailure | Status::UnknownCommand) {
             let mut reply = turn.outbox.lend();
@@ -32,12 +32,12 @@ impl RequestContext {
     }
 
     /// Replies with success and a text, truncated to the maximum value size and split if the request's ID asks for that.
-    pub fn answer_text(&self, turn: &mut Turn<'_>, client: &Client, text: &str) {
+    pub fn answer_text(&self, turn: &mut Turn<'_>, client: &Requester, text: &str) {
         self.answer_with_text(turn, client, Status::Success, text);
     }
 
     /// Like [`Self::answer_text`], with any status.
-    pub fn answer_with_text(&self, turn: &mut Turn<'_>, client: &Client, status: Status, text: &str) {
+    pub fn answer_with_text(&self, turn: &mut Turn<'_>, client: &Requester, status: Status, text: &str) {
         let bytes = &text.as_bytes()[..text.len().min(client.format.value_bytes_max())];
         turn.outbox.count(Metric::Answered);
         let mut send = |bytes: &[u8]| {
@@ -52,14 +52,14 @@ impl RequestContext {
     }
 
     /// Sends a reply and counts the request as answered.
-    pub(crate) fn answer(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
+    pub(crate) fn answer(&self, turn: &mut Turn<'_>, client: &Requester, response: &Response<'_>) {
         turn.outbox.count(Metric::Answered);
         self.reply(turn, client, response);
     }
 
     /// Sheds a request. Protobuf clients get "overloaded", and so do batched requests, which would otherwise delay
     /// their batch. Other raw requests get no reply, because an error code aborts a raw client's run.
-    pub(crate) fn shed(&self, turn: &mut Turn<'_>, client: &Client, reason: Metric) {
+    pub(crate) fn shed(&self, turn: &mut Turn<'_>, client: &Requester, reason: Metric) {
         turn.outbox.count(reason);
         if client.format == Format::Protobuf || client.reply_to.is_internal() {
             let response = Response::of_status(client.id, Status::Overload);
@@ -71,7 +71,7 @@ impl RequestContext {
     /// Drops the delayed duplicate of a request that its client has acknowledged. A local batch does not wait for it,
     /// and neither does a connection, whose later replies it would block.
     #[cold]
-    pub(crate) fn drop_retired(&self, turn: &mut Turn<'_>, client: &Client) {
+    pub(crate) fn drop_retired(&self, turn: &mut Turn<'_>, client: &Requester) {
         turn.outbox.count(Metric::DroppedDuplicate);
         // An older front end would pass the code on to its client.
         let is_understood = client.front_end.is_none_or(|id| {
@@ -86,7 +86,7 @@ impl RequestContext {
     }
 
     /// Tells a local batch not to wait for the reply to a request.
-    pub(crate) fn omit_reply(&self, turn: &mut Turn<'_>, client: &Client) {
+    pub(crate) fn omit_reply(&self, turn: &mut Turn<'_>, client: &Requester) {
         if client.front_end.is_none() && client.reply_to.is_internal() {
             self.deliver(turn, &client.reply_to, client.asked, |_| {});
         }
@@ -94,7 +94,7 @@ impl RequestContext {
 
     /// Answers "overloaded" if the join may take long, and otherwise drops the request.
     #[cold]
-    pub(crate) fn refuse_before_join(&self, turn: &mut Turn<'_>, client: &Client) {
+    pub(crate) fn refuse_before_join(&self, turn: &mut Turn<'_>, client: &Requester) {
         if matches!(self.states.condition().join, Join::Refused | Join::AwaitingMembers) {
             // No backoff is suggested: the wait depends on an operator or another machine.
             self.answer_status(turn, client, Status::Overload);
@@ -107,7 +107,7 @@ impl RequestContext {
     pub(crate) fn answer_again(
         &self,
         turn: &mut Turn<'_>,
-        client: &Client,
+        client: &Requester,
         status: Status,
         payload: Option<&[u8]>,
     ) {

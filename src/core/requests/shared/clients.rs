@@ -8,7 +8,7 @@
 //! Invariant: a retry counts only if the attempt before it was to be answered directly. The loss of a proxied reply is no
 //! evidence of NAT. Memory is bounded, and a wrong guess costs only latency.
 
-use crate::requests::op::{Client, ReplyTo};
+use crate::requests::op::{ReplyTo, Requester};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -228,7 +228,7 @@ impl Clients {
     /// Whether a library retries a request that another member was to answer, possibly too early for the checks above. Such a retry
     /// counts like any other, but is no reason to suspect that member.
     #[inline]
-    pub fn is_retry_by_library(&self, now: Instant, request: RequestKey, client: &Client) -> bool {
+    pub fn is_retry_by_library(&self, now: Instant, request: RequestKey, client: &Requester) -> bool {
         let is_in = |recent| self.is_retry(recent, now, request, &client.reply_to, LIBRARY_RETRY_AFTER_MIN);
         client.id.0.starts_with(&LIBRARY_ID_PREFIX)
             && !client.needs_proxy
@@ -379,8 +379,11 @@ mod tests {
         for (id, is_library) in [(session, true), (MessageId([1; 16]), false)] {
             let (clients, now, from) =
                 (Clients::new(1), Instant::from_nanos(1 << 60), ReplyTo::Datagram(client(1)));
-            let sender =
-                Client::new(ReplyRoute { needs_proxy: false, ..ReplyRoute::proxied(from) }, Format::Raw, id);
+            let sender = Requester::new(
+                ReplyRoute { needs_proxy: false, ..ReplyRoute::proxied(from) },
+                Format::Raw,
+                id,
+            );
             for request in (1..=RETRIES_MIN).map(|number| RequestKey(number.into())) {
                 clients.note_forwarded(now, request, &from, false);
                 assert!(!clients.is_retry_by_library(now, request, &sender), "a duplicate of the network");

@@ -12,7 +12,7 @@ use super::batch::places_in;
 use super::replies::Replies;
 use super::targets::{GroupTarget, Target, TargetState};
 use crate::cluster::Turn;
-use crate::requests::op::{Client, ReplyTo};
+use crate::requests::op::{ReplyTo, Requester};
 use violet_base::config::WriteRule;
 use violet_base::ids::{MemberId, OwnAddress};
 use violet_base::metrics::Metric;
@@ -32,7 +32,7 @@ impl Committed {
     }
 
     #[inline]
-    fn into_response<'a>(self, client: &Client, payload: Option<&'a [u8]>) -> Response<'a> {
+    fn into_response<'a>(self, client: &Requester, payload: Option<&'a [u8]>) -> Response<'a> {
         let value = payload.filter(|_| self.0 == Status::Success).map(|bytes| Value { bytes, version: 0 });
         Response { value, ..Response::of_status(client.id, self.0) }
     }
@@ -87,7 +87,7 @@ fn is_acknowledgement(status: Status) -> bool {
 }
 
 #[inline]
-fn assert_no_acknowledgement(client: &Client, response: &Response<'_>) {
+fn assert_no_acknowledgement(client: &Requester, response: &Response<'_>) {
     assert!(!(client.mutates && is_acknowledgement(response.status)), "a mutation bypasses the commit point");
 }
 
@@ -169,7 +169,7 @@ impl RequestContext {
     pub(crate) fn acknowledge(
         &self,
         turn: &mut Turn<'_>,
-        client: &Client,
+        client: &Requester,
         committed: Committed,
         payload: Option<&[u8]>,
     ) {
@@ -182,7 +182,7 @@ impl RequestContext {
         &self,
         turn: &mut Turn<'_>,
         replies: &mut Replies,
-        client: &Client,
+        client: &Requester,
         committed: Committed,
         payload: Option<&[u8]>,
     ) {
@@ -191,7 +191,7 @@ impl RequestContext {
 
     /// Sends a reply that does not acknowledge a mutation.
     #[inline]
-    pub(crate) fn reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
+    pub(crate) fn reply(&self, turn: &mut Turn<'_>, client: &Requester, response: &Response<'_>) {
         assert_no_acknowledgement(client, response);
         self.route_reply(turn, client, response);
     }
@@ -202,7 +202,7 @@ impl RequestContext {
         &self,
         turn: &mut Turn<'_>,
         replies: &mut Replies,
-        client: &Client,
+        client: &Requester,
         response: &Response<'_>,
     ) {
         assert_no_acknowledgement(client, response);
@@ -210,8 +210,8 @@ impl RequestContext {
     }
 
     /// Sends a reply directly, or through the front end if the client needs that.
-    pub(super) fn route_reply(&self, turn: &mut Turn<'_>, client: &Client, response: &Response<'_>) {
-        let Client { reply_to: to, asked, front_end, needs_proxy, fast_path, .. } = *client;
+    pub(super) fn route_reply(&self, turn: &mut Turn<'_>, client: &Requester, response: &Response<'_>) {
+        let Requester { reply_to: to, asked, front_end, needs_proxy, fast_path, .. } = *client;
         let write = |out: &mut Vec<u8>| wire::encode_response(client.format, response, out);
         let Some(front_end) = front_end else { return self.deliver(turn, &client.reply_to, asked, write) };
         if (needs_proxy || fast_path != 0)

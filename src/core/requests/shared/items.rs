@@ -5,7 +5,7 @@ use crate::cluster::ClusterView;
 use crate::replica::eviction::ACTIVATED;
 use crate::replica::expiry::ExpiryTime;
 use crate::replica::numbers::token_of;
-use crate::requests::op::{Client, Extension, ReplyTo};
+use crate::requests::op::{Extension, ReplyTo, Requester};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
 use violet_base::peer::{ITEMS_SINCE, LEASES_SINCE};
@@ -85,7 +85,7 @@ impl RequestContext {
     }
 
     /// The longest value that this client can send or receive in an item command.
-    pub(crate) fn item_bytes_max(&self, client: &Client) -> usize {
+    pub(crate) fn item_bytes_max(&self, client: &Requester) -> usize {
         match client.reply_to {
             ReplyTo::Connection(_) => self.settings.item_bytes_max,
             ReplyTo::Datagram(_) | ReplyTo::Encrypted(_) | ReplyTo::BatchSlot { .. } | ReplyTo::Discard => {

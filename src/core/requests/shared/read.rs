@@ -6,7 +6,7 @@ use super::RequestContext;
 use super::evaluate::token_of_version;
 use super::items::encoded;
 use crate::cluster::Turn;
-use crate::requests::op::{Client, ReplyShape};
+use crate::requests::op::{ReplyShape, Requester};
 use violet_base::ids::{Form, Version};
 use violet_base::metrics::Metric;
 use violet_base::time::Instant;
@@ -128,7 +128,7 @@ impl RequestContext {
     pub(crate) fn respond_with(
         &self,
         now: Instant,
-        client: &Client,
+        client: &Requester,
         hit: &Hit<'_>,
         send: impl FnOnce(&Response<'_>),
     ) {
@@ -147,7 +147,7 @@ impl RequestContext {
 
     /// Answers a read.
     #[inline(always)]
-    pub(crate) fn answer_hit(&self, turn: &mut Turn<'_>, client: &Client, hit: &Hit<'_>) {
+    pub(crate) fn answer_hit(&self, turn: &mut Turn<'_>, client: &Requester, hit: &Hit<'_>) {
         turn.outbox.count(Metric::ReadHits);
         self.respond_with(turn.now, client, hit, |response| self.answer(turn, client, response));
     }

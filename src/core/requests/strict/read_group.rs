@@ -3,7 +3,7 @@
 use super::chains::{Epoch, Id};
 use super::message::Request;
 use super::slots::Slot;
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use std::ops::Range;
 use violet_base::time::Instant;
 use violet_wire::{Key, Response, Status, Value};
@@ -35,7 +35,7 @@ pub(super) struct Asked {
 
 #[derive(Debug)]
 pub(super) struct GroupedRead {
-    pub(super) client: Client,
+    pub(super) client: Requester,
     pub(super) key: Key,
     pub(super) hops: u8,
     pub(super) waited_ms: u16,

@@ -5,7 +5,7 @@ use super::detector::{Detector, Heartbeat};
 use super::leader::{choose_voters, review_members};
 use super::message::{Body, Command, ControlMessage, Effect, Request, Write};
 use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step};
-use crate::requests::op::{Client, ReplyRoute, ReplyTo};
+use crate::requests::op::{ReplyRoute, ReplyTo, Requester};
 use expect_test::expect;
 use violet_base::ids::{MemberId, OwnAddress, Version};
 use violet_base::time::{Duration, Instant};
@@ -239,7 +239,7 @@ fn encodings_are_stable() {
     let value = Value { bytes: b"v", version: 5 };
     let to = ReplyTo::Datagram("10.0.0.1:9".parse().unwrap());
     let route = ReplyRoute { asked: OwnAddress(1), front_end: Some(MemberId(2)), ..ReplyRoute::proxied(to) };
-    let client = Client::of_mutation(route, Format::Protobuf, MessageId([6; 16]));
+    let client = Requester::of_mutation(route, Format::Protobuf, MessageId([6; 16]));
     let mut write = Vec::new();
     Write {
         request: Some((8, client)),

@@ -158,7 +158,7 @@ fn a_request_that_has_waited_through_a_pause_does_not_run() {
     let now = cluster.0.now;
     let options = &Options::new(cluster.0.hosts[0].config(), now, 0);
     cluster.capture(0, |node, outbox| {
-        let mut connection = Connection::new(1, now).into_stream(node, options, CLIENT, [0; 16]);
+        let mut connection = Connection::new(1, now).into_native_protocol(node, options, CLIENT, [0; 16]);
         let resumed = now + stream::START_WITHIN + Duration::from_millis(1);
         connection.receive(resumed, &streamed(1, Verb::Set, b"v"));
         let context = Context { node, options, connections: 0, allowance: BufferAllowance::Ample };
@@ -175,7 +175,7 @@ fn an_idle_stream_stays_longer_than_an_unproven_or_stalled_one() {
         let now = cluster.0.now;
         let options = &Options::new(cluster.0.hosts[0].config(), now, 0);
         cluster.capture(0, |node, outbox| {
-            let mut connection = Connection::new(1, now).into_stream(node, options, CLIENT, [0; 16]);
+            let mut connection = Connection::new(1, now).into_native_protocol(node, options, CLIENT, [0; 16]);
             connection.on_sent(now, GREETING_BYTES);
             connection.receive(now, &vec![0; input]);
             assert_eq!(connection.deadline(), now + limit);
@@ -196,7 +196,7 @@ fn a_stream_ends_when_its_key_has_encrypted_enough() {
     let get = streamed(1, Verb::Get, &[]);
     options.key_bytes_max = get.len() as u64;
     cluster.capture(0, |node, outbox| {
-        let mut connection = Connection::new(1, now).into_stream(node, &options, CLIENT, [0; 16]);
+        let mut connection = Connection::new(1, now).into_native_protocol(node, &options, CLIENT, [0; 16]);
         let greeting = stream::Greeting::decode(connection.output().try_into().unwrap()).unwrap();
         let (mut keys, opening) =
             stream::Encryption::open(&AccessKey::client(CLIENT_KEY).unwrap(), &greeting, &[1; 16]);

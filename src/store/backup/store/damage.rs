@@ -1,5 +1,6 @@
-//! The one path for a damaged copy, whoever has found it. A quarantined copy takes no append, proves no head and fails its
-//! audit, so its master moves to a new head and replaces it. Until then a recovery can read its valid part.
+//! Quarantines a damaged copy of a segment, however the damage was found. The copy then refuses appends, fails its audit, and
+//! is no proof of where its log ends. Its master therefore opens a new segment and replaces the copy. Until then a recovery
+//! can read its valid part.
 
 use super::{Store, Task, valid_until};
 use crate::backup::message::Ack;

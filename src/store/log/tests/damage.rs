@@ -132,7 +132,7 @@ fn the_lost_period_covers_a_record_that_was_logged_late() {
 fn too_many_missing_segments_are_not_repaired() {
     for (missing, is_repaired) in [(MISSING_MAX, true), (MISSING_MAX + 1, false)] {
         let (mut disk, head) =
-            (Disk::small(), Head { log: 1, segment: u64::from(missing) + 1, generation: 1 });
+            (Disk::small(), SegmentHeader { log: 1, segment: u64::from(missing) + 1, generation: 1 });
         let batch = format::BatchHead { first: 1, ..Default::default() }
             .empty_batch(head.place(GEOMETRY, PAGE_BYTES));
         disk.execute(&Task::Make { slot: 0 });

@@ -108,7 +108,7 @@ impl Disk {
     fn find(&self, spot: Spot<'_>) -> Option<(u32, usize)> {
         let mut pages: Vec<_> = self.pages.iter().filter(|(_, page)| **page != ZEROS).collect();
         pages.sort_by_cached_key(|((slot, _), _)| match Page::decode(self.pages.get(&(*slot, 0))?) {
-            Page::Head(head) => Some(head.segment),
+            Page::Header(head) => Some(head.segment),
             Page::Blank | Page::Newer(_) | Page::Damaged => None,
         });
         let mut batches = pages.iter().filter(|(_, page)| page[8..].starts_with(b"VltB"));

@@ -154,13 +154,14 @@ impl<'a> Reader<'a> {
             let writer = *writers.get(usize::from(self.byte()?))?;
             let dot = Dot { writer, counter: self.number()? };
             let is_next = values.last_key_value().is_none_or(|(&last, _)| last < dot);
-            let written = self.written()?;
+            let written = self.sibling()?;
             (is_next && seen.covers(dot)).then(|| values.insert(dot, written))?;
         }
         Some(values)
     }
 
-    fn written(&mut self) -> Option<Written> {
+    /// Reads one sibling: the time of its write, its client version and its bytes.
+    fn sibling(&mut self) -> Option<Written> {
         let time = self.number()?;
         let client_version = i32::from_le_bytes(self.array()?);
         let length = usize::from(u16::from_le_bytes(self.array()?));

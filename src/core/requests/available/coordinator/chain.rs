@@ -11,7 +11,7 @@
 use super::Coordinator;
 use super::write_op::{Ack, Kind, Route, WriteOp};
 use crate::cluster::{HolderInfo, Turn};
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::pending::Disposition;
@@ -48,7 +48,7 @@ impl ChainIndex {
 /// The retry of a write that is still running.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retry<'a> {
-    pub(super) client: &'a Client,
+    pub(super) client: &'a Requester,
     pub(super) request: RequestKey,
 }
 
@@ -79,7 +79,7 @@ impl Coordinator {
             // Another member replies, so a retry may reveal a client that needs a proxy.
             self.shared.clients.note_forwarded(turn.now, op.request, &op.client.reply_to, false);
         }
-        let Client { reply_to, format, id, .. } = op.client;
+        let Requester { reply_to, format, id, .. } = op.client;
         let message = Message::Chained {
             token,
             coordinator: turn.view.member(turn.view.me()).id,

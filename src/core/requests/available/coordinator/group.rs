@@ -12,7 +12,7 @@ use super::replicate::count_write;
 use super::write_op::{Ack, Counted, Found, Kind, Route, WriteOp};
 use crate::cluster::Turn;
 use crate::cluster::link::DATAGRAM_VALUE_BYTES_MAX;
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use crate::requests::shared::commit::GroupCommitted;
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::pending::Disposition;
@@ -51,7 +51,7 @@ pub(super) struct GroupedWrites {
 
 #[derive(Debug)]
 pub(super) struct GroupedWrite {
-    pub(super) client: Client,
+    pub(super) client: Requester,
     pub(super) request: RequestKey,
     pub(super) key: Key,
     pub(super) partition: u16,

@@ -6,7 +6,7 @@
 use super::Coordinator;
 use super::write_op::Kind;
 use crate::cluster::Turn;
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use crate::requests::shared::commit::Committed;
 use crate::requests::shared::entries::Scatter;
 use crate::requests::shared::progress::Progress;
@@ -32,7 +32,7 @@ pub(super) struct GroupReplies {
 
 /// A committed mutation to reply to.
 pub(super) struct Finished<'a> {
-    pub(super) client: &'a Client,
+    pub(super) client: &'a Requester,
     pub(super) request: RequestKey,
     pub(super) kind: Kind,
     pub(super) payload: Option<&'a [u8]>,

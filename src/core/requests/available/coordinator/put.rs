@@ -20,7 +20,7 @@ use crate::requests::available::execute::Executed;
 use crate::requests::available::holder::witness::Takeover;
 use crate::requests::available::mutation::Mutation;
 use crate::requests::available::reply_cache::Cost;
-use crate::requests::op::{Change, Client, Op};
+use crate::requests::op::{Change, Op, Requester};
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::commit::Committed;
 use crate::requests::shared::evaluate::Decision;
@@ -143,7 +143,7 @@ impl Coordinator {
     pub(super) fn shed_unrecorded(
         &self,
         turn: &mut Turn<'_>,
-        client: &Client,
+        client: &Requester,
         (request, partition): (RequestKey, Option<u16>),
         reason: Metric,
     ) {
@@ -397,7 +397,7 @@ impl Coordinator {
         &self,
         turn: &mut Turn<'_>,
         partition: u16,
-        client: &Client,
+        client: &Requester,
         request: RequestKey,
     ) {
         for &to in turn.view.replicas_of(partition) {

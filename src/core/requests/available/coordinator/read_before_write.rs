@@ -16,7 +16,7 @@ use super::leadership::Permit;
 use super::write_op::Kind;
 use crate::cluster::Turn;
 use crate::requests::available::mutation::Mutation;
-use crate::requests::op::{Change, Client};
+use crate::requests::op::{Change, Requester};
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::pending::Disposition;
 use violet_base::ids::{MemberId, RequestKey, Token, Version};
@@ -198,7 +198,7 @@ impl Coordinator {
         turn: &mut Turn<'_>,
         token: Token,
         check: &RecordCheck,
-        client: &Client,
+        client: &Requester,
         request: RequestKey,
     ) {
         let RecordCheck { key, held, .. } = *check;

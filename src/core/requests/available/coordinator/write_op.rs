@@ -4,7 +4,7 @@
 
 use super::leadership::Permit;
 use crate::cluster::HOLDERS_MAX;
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use crate::requests::shared::InlineVec;
 use crate::requests::shared::commit::Copies;
 use crate::requests::shared::targets::Target;
@@ -23,7 +23,7 @@ pub(crate) struct WriteOp {
     /// When the front end received the request.
     pub(super) began: Instant,
     pub(super) request: RequestKey,
-    pub(super) client: Client,
+    pub(super) client: Requester,
     pub(crate) key: Key,
     pub(super) partition: u16,
     pub(super) version: Version,

@@ -24,7 +24,7 @@ use super::FrontEnd;
 use crate::cluster::{HolderInfo, Turn};
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::{Mutation, sum_of};
-use crate::requests::op::{Action, Client, Op, is_conditional};
+use crate::requests::op::{Action, Op, Requester, is_conditional};
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::items::encoded;
 use crate::requests::shared::pending::Disposition;
@@ -42,7 +42,7 @@ use violet_wire::item::Verb;
 /// A write that this front end answers as soon as enough holders have it.
 #[derive(Debug)]
 pub struct FastWrite {
-    client: Client,
+    client: Requester,
     received_at: Instant,
     coordinator: MemberId,
     holders: usize,

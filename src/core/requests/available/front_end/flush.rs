@@ -8,7 +8,7 @@
 
 use super::FrontEnd;
 use crate::cluster::Turn;
-use crate::requests::op::{Client, ReplyRoute, ReplyTo};
+use crate::requests::op::{ReplyRoute, ReplyTo, Requester};
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::pending_floors::FLUSH_TIMEOUT;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,7 +28,7 @@ pub(super) const FLUSHES_MAX: usize = 64;
 /// A flush that waits for members.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Flush {
-    client: Client,
+    client: Requester,
     started: Instant,
     /// The eviction floor of this round. In the first round, `newest` is the newest version time reported so far.
     floor: u64,
@@ -42,7 +42,7 @@ impl FrontEnd {
     /// Starts a flush for a client inside this node, unless it is running already.
     pub fn flush(&self, turn: &mut Turn<'_>, to: ReplyTo, id: MessageId, delay: Duration) {
         turn.outbox.count(Metric::InternalRequests);
-        let (client, token) = (Client::new(ReplyRoute::proxied(to), Format::Raw, id), xxh3_64(&id.0));
+        let (client, token) = (Requester::new(ReplyRoute::proxied(to), Format::Raw, id), xxh3_64(&id.0));
         if self.flushes.contains(token) {
             turn.outbox.count(Metric::DroppedDuplicate);
         } else if self.flushes.is_full() || !self.shared.states.condition().has_joined() {

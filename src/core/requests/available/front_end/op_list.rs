@@ -14,7 +14,7 @@ use super::read_grouping::{GroupedRead, ReadGrouping};
 use crate::cluster::Turn;
 use crate::requests::available::coordinator::grouping::Grouping;
 use crate::requests::available::staging::{first_available, is_replica};
-use crate::requests::op::{Action, Client, Op, ReplyTo};
+use crate::requests::op::{Action, Op, ReplyTo, Requester};
 use crate::requests::shared::RequestContext;
 use crate::requests::shared::batch::{Batch, places_in};
 use crate::requests::shared::entries::Scatter;
@@ -119,7 +119,7 @@ impl FrontEnd {
         &self,
         turn: &mut Turn<'_>,
         replies: &mut Replies,
-        client: &Client,
+        client: &Requester,
         key: &Key,
         hit: &Hit<'_>,
     ) {
@@ -129,7 +129,7 @@ impl FrontEnd {
         self.note_hit(turn, key, hit.version);
     }
 
-    pub(super) fn add_miss(&self, turn: &mut Turn<'_>, replies: &mut Replies, client: &Client) {
+    pub(super) fn add_miss(&self, turn: &mut Turn<'_>, replies: &mut Replies, client: &Requester) {
         turn.outbox.count(Metric::Answered);
         turn.outbox.count(Metric::ReadMisses);
         self.shared.reply_into(turn, replies, client, &Response::of_status(client.id, Status::NoSuchKey));

@@ -7,7 +7,7 @@ use super::get::READ_MAX;
 use crate::cluster::Turn;
 use crate::replica::state::Reader;
 use crate::requests::available::read_op::{AskedState, ReadOp};
-use crate::requests::op::{Client, Op};
+use crate::requests::op::{Op, Requester};
 use crate::requests::shared::cold::NotParked;
 use crate::requests::shared::pending::Disposition;
 use crate::requests::shared::read::Want;
@@ -150,7 +150,7 @@ impl FrontEnd {
     }
 
     fn ask_for_records(&self, turn: &mut Turn<'_>, token: Token, siblings_read: &mut SiblingsRead) {
-        let Client { reply_to, format, id, .. } = siblings_read.read.client;
+        let Requester { reply_to, format, id, .. } = siblings_read.read.client;
         let (key, me) = (siblings_read.read.key, turn.view.me());
         let silent: Vec<MemberId> = siblings_read.silent().collect();
         for member in silent {

@@ -2,7 +2,7 @@
 
 use super::Holder;
 use crate::cluster::Turn;
-use crate::requests::op::{Client, ReplyRoute, ReplyTo};
+use crate::requests::op::{ReplyRoute, ReplyTo, Requester};
 use crate::requests::shared::cold::Sender;
 use crate::requests::shared::commit::Evidence;
 use violet_base::ids::{OwnAddress, Version};
@@ -44,7 +44,7 @@ impl Holder {
                 needs_proxy: false,
                 fast_path: 0,
             };
-            let client = Client::of_mutation(route, format, id);
+            let client = Requester::of_mutation(route, format, id);
             self.shared.acknowledge(turn, &client, committed, None);
             if let Some(coordinator) = coordinated_by {
                 // The zero version distinguishes a chain's acknowledgement from a read's.

@@ -4,7 +4,7 @@
 
 use super::Batch;
 use crate::cluster::Turn;
-use crate::requests::op::Client;
+use crate::requests::op::Requester;
 use crate::requests::shared::RequestContext;
 use violet_base::metrics::Metric;
 use violet_wire::batch::{self, pieces};
@@ -28,10 +28,10 @@ impl RequestContext {
         };
         // It is a single read, whose reply is wrapped only if it must be split.
         match batch::replies(replies).find_map(|(_, reply)| reply) {
-            Some(reply) if Some(reply.len()) <= Client { id, ..*client }.reply_bytes_max() => {
+            Some(reply) if Some(reply.len()) <= Requester { id, ..*client }.reply_bytes_max() => {
                 self.deliver(turn, &client.reply_to, client.asked, |out| out.extend_from_slice(reply));
             }
-            Some(_) => self.send_batch_reply(turn, &Client { id, ..*client }, ended),
+            Some(_) => self.send_batch_reply(turn, &Requester { id, ..*client }, ended),
             None => self.reply(turn, client, &Response::of_status(client.id, Status::InvalidValue)),
         }
     }
@@ -39,7 +39,7 @@ impl RequestContext {
     fn send_batch_reply(
         &self,
         turn: &mut Turn<'_>,
-        client: &Client,
+        client: &Requester,
         Batch { replies, overflow, .. }: &Batch,
     ) {
         let send = |turn: &mut Turn<'_>, bytes: &[u8]| {

@@ -153,7 +153,8 @@ impl Replay {
         }
     }
 
-    /// Takes the next pages, up to about this length, each with whether it is recent.
+    /// Takes the next pages until they exceed `bytes_max`. Each comes with whether its segment can have requests that clients
+    /// may still retry.
     fn take_pages(&mut self, bytes_max: usize) -> Vec<(Vec<u8>, bool)> {
         let (mut pages, mut bytes) = (Vec::new(), 0);
         while let Some(fetch) = self.fetches.front_mut() {
