@@ -26,6 +26,9 @@ pub struct Setup {
     /// knows of had ended it.
     #[serde(default)]
     pub lost: Vec<String>,
+    /// The hosts whose node a recorded command ended during the measurement, even if another one started it again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stopped: BTreeSet<String>,
     /// Whether the emulator added noticeable delay of its own during the measurement.
     #[serde(default)]
     pub is_emulator_limited: bool,
@@ -84,6 +87,33 @@ pub enum Subject<'a> {
     Run(&'a str),
 }
 
+/// What a recorded command does to the process of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    Ends,
+    Starts,
+    Restarts,
+}
+
+impl Effect {
+    /// `None` if the command leaves this host's process alone.
+    fn of(fault: &Applied, host: &str, emulator: Option<&Emulation>) -> Option<Self> {
+        let (verb, targets) = fault.command.split_once(' ')?;
+        let names = |name: &str| targets.split(',').any(|target| target == "*" || target == name);
+        match (emulator.filter(|it| it.applied.contains(fault)), verb) {
+            // The emulator has its own names, and its `start` starts no process.
+            (Some(emulator), _) => {
+                (verb == "crash" && names(emulator.names.get(host)?)).then_some(Self::Ends)
+            }
+            _ if !names(host) => None,
+            (None, "crash" | "stop" | "undeploy") => Some(Self::Ends),
+            (None, "start") => Some(Self::Starts),
+            (None, "restart") => Some(Self::Restarts),
+            (None, _) => None,
+        }
+    }
+}
+
 impl Setup {
     /// Asks all hosts. One that is down or has an older testbed is left out, and does not fail the measurement.
     pub fn gather(fleet: &Fleet, inventory: &Inventory, at_once: usize) -> Self {
@@ -119,18 +149,8 @@ impl Setup {
 
     /// Whether a recorded command has ended a host's node, and no later one has started it.
     fn was_ended(&self, host: &str, emulator: Option<&Emulation>) -> bool {
-        let ends_it = |fault: &Applied| {
-            let (verb, targets) = fault.command.split_once(' ')?;
-            let names = |name: &str| targets.split(',').any(|target| target == "*" || target == name);
-            match emulator.filter(|it| it.applied.contains(fault)) {
-                // The emulator has its own names, and its `start` starts no process.
-                Some(emulator) => (verb == "crash" && names(emulator.names.get(host)?)).then_some(true),
-                None if !names(host) => None,
-                None if ["crash", "stop", "undeploy"].contains(&verb) => Some(true),
-                None => ["start", "restart"].contains(&verb).then_some(false),
-            }
-        };
-        self.faults.iter().rev().find_map(ends_it).unwrap_or(false)
+        let last = self.faults.iter().rev().find_map(|fault| Effect::of(fault, host, emulator));
+        last == Some(Effect::Ends)
     }
 
     /// Records the faults since the start. `emulator` is a reading from after the measurement.
@@ -144,6 +164,12 @@ impl Setup {
         // JSON may change the last bit of a time.
         all.dedup_by(|a, b| a.command == b.command && (a.unix_seconds - b.unix_seconds).abs() < 1e-5);
         self.faults = all;
+        let is_stopped = |host: &&String| {
+            let mut effects = self.faults.iter().filter_map(|fault| Effect::of(fault, host, emulator));
+            effects.any(|effect| effect != Effect::Starts)
+        };
+        let stopped: Vec<String> = self.hosts.keys().filter(is_stopped).cloned().collect();
+        self.stopped.extend(stopped);
     }
 
     /// Measures the clocks of a run's load hosts, if there are faults to place on their timelines.
@@ -227,6 +253,7 @@ mod tests {
         let mut end = setup(&[("idle", false)]);
         start.finish(&end, Path::new("none"));
         assert_eq!(start.lost, ["a", "b"], "they died after their start");
+        assert!(start.stopped.contains("a"));
         let emulator = end.emulator.insert(Emulation::default());
         emulator.applied = [("crash n2", 5.0), ("start n2", 6.0)].map(applied).to_vec();
         emulator.names.insert("b".into(), "n2".into());

@@ -24,6 +24,8 @@ use crate::{files, memory, when};
 
 /// The size limit of a plan file.
 const PLAN_BYTES_MAX: usize = 1 << 20;
+const TIMELINE_ABANDONED: &str = "the command that played it has not finished, so the report may lack faults, and a pause \
+    or a link change may still be in force";
 /// Where `deploy` puts the test client.
 const PROGRAM_DEFAULT: &str = "current/violet-testclient";
 
@@ -255,6 +257,12 @@ impl Campaign {
                 Ok(director) => director,
                 Err(error) => return Ok(Ending::not_started(format!("--timeline: {error:#}"))),
             };
+        if director.is_some() {
+            // `fetch` finds this if the process is killed. Otherwise the end of the run replaces it.
+            let mut unfinished = setup.clone();
+            unfinished.timeline_failures.push(TIMELINE_ABANDONED.to_owned());
+            unfinished.save(&self.directory, Subject::Run(&order.id))?;
+        }
         match on_host::start(fleet, host, order) {
             Ok(()) => {}
             // It is not known whether the run has begun.
@@ -369,7 +377,8 @@ pub fn tell(directory: &Path, run: &Run) -> bool {
     }
     let has_passed = overview::print(directory, run);
     println!("Saved to {}", run.folder(directory).display());
-    has_passed && run.from.iter().all(|from| from.ending == Ending::Ended(0))
+    // The verdict has judged a status of 1.
+    has_passed && run.from.iter().all(|from| matches!(from.ending, Ending::Ended(0 | 1)))
 }
 
 /// Saves a host's downloaded output and result in the run's folder, and returns its outcome.

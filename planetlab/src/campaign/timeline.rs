@@ -121,10 +121,12 @@ impl Timeline {
         Ok(())
     }
 
-    /// The flags with which the test client signals the load's start, and expects the nodes' absence.
+    /// The flags with which the test client signals the load's start, and expects the nodes' absence. A link command can
+    /// silence any node; the testbed still finds those that have died.
     pub fn test_client_flags(&self, id: &str, servers: &[Server]) -> Vec<String> {
         let hosts = self.hosts();
-        let victims = servers.iter().filter(|server| hosts.contains(server.name.as_str()));
+        let changes_links = self.entries.iter().any(|entry| matches!(entry.fault, Fault::Link(_)));
+        let victims = servers.iter().filter(|server| changes_links || hosts.contains(server.name.as_str()));
         let may_stop = victims.map(|server| format!("--may-stop={}", server.address));
         may_stop.chain([format!("--load-start-file=runs/{id}/{LOAD_START_FILE}")]).collect()
     }
@@ -227,6 +229,21 @@ mod tests {
         timeline.check_repeatable().unwrap();
         parse(&["1s pause fra"], false).unwrap().check_repeatable().unwrap();
         assert!(parse(&["1s crash fra"], false).unwrap().check_repeatable().is_err());
+    }
+
+    #[test]
+    fn the_test_client_expects_the_silence_that_the_timeline_can_cause() {
+        let servers = [("fra", 1), ("nyc", 2)].map(|(name, port)| Server {
+            name: name.to_owned(),
+            address: ([127, 0, 0, 1], port).into(),
+            site: String::new(),
+            region: String::new(),
+        });
+        let may_stop = |line| {
+            let flags = parse(&[line], true).unwrap().test_client_flags("id", &servers);
+            flags.iter().filter(|flag| flag.starts_with("--may-stop")).count()
+        };
+        assert_eq!(["1s crash nyc", "1s isolate n2"].map(may_stop), [1, 2]);
     }
 
     #[test]

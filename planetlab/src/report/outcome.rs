@@ -49,6 +49,7 @@ fn add_endings(sources: Sources, failures: &mut Vec<String>) -> Vec<String> {
         let own = sources.results.iter().find(|it| it.run == run.id && it.from.name == from.name);
         let how = match &from.ending {
             Ending::Ended(0) => continue,
+            Ending::Ended(1) if own.is_some_and(|it| it.is_excused) => continue,
             // The result says why.
             Ending::Ended(_) if own.is_some_and(|it| !it.result.has_passed()) => continue,
             Ending::Ended(status) => format!("the test client exited with status {status}"),

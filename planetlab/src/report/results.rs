@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use violet_results::experiment::Experiment;
-use violet_results::result::{Event, RunResult};
+use violet_results::result::{Check, Event, RunResult};
 use violet_results::result_file;
 
 use super::conditions;
@@ -32,6 +32,8 @@ pub struct Measured {
     pub experiment: Experiment,
     /// Whether a node was lost during the run.
     pub has_lost_node: bool,
+    /// Whether the test client failed a check only because a recorded command had stopped nodes. `result` omits that check.
+    pub is_excused: bool,
     /// The faults that were applied through the testbed during this result.
     pub faults: Vec<Event>,
     /// The start time of its sweep.
@@ -73,6 +75,7 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
             .incomplete
             .map(|why| why.replace(&format!("agent {address} "), &format!("load host {name} ")));
     }
+    let is_excused = setup.is_some_and(|setup| excuse_stopped_nodes(&mut result, run, setup));
     let (mut faults, commands) =
         setup.map(|setup| super::faults::during(&result, setup, &from.name)).unwrap_or_default();
     faults.extend(run.fault.clone());
@@ -94,10 +97,24 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
         experiment: experiment
             .with("faults", if commands.is_empty() { "none".into() } else { commands.join("; ") }),
         has_lost_node: setup.is_some_and(|setup| !setup.lost.is_empty()),
+        is_excused,
         faults,
         sweep: run.sweep,
         result,
     }
+}
+
+/// Removes the checks that found servers silent, if recorded commands had stopped all of those. The test client cannot know
+/// of such commands. Returns whether it removed any.
+fn excuse_stopped_nodes(result: &mut RunResult, run: &Run, setup: &Setup) -> bool {
+    let stopped = run.servers.iter().filter(|server| setup.stopped.contains(&server.name));
+    let stopped: Vec<String> = stopped.map(|server| server.address.to_string()).collect();
+    let is_explained = |check: &Check| {
+        let silent = check.seen.rsplit(": ").next().unwrap_or_default();
+        check.name == Check::STILL_ANSWER
+            && silent.split(", ").all(|it| stopped.iter().any(|known| known == it))
+    };
+    result.checks.extract_if(.., |check| is_explained(check)).count() != 0
 }
 
 impl Measured {
@@ -190,6 +207,7 @@ pub mod tests {
             servers: servers.collect(),
             agents: 0,
             has_lost_node: false,
+            is_excused: false,
             result: fake::result(vec![phase]),
             experiment: Experiment::default(),
             faults: Vec::new(),
@@ -210,6 +228,23 @@ pub mod tests {
             fault: None,
             sweep: measured.sweep,
         }
+    }
+
+    #[test]
+    fn only_the_silence_of_stopped_nodes_is_excused() {
+        let run = run_of(&sample("eu", 1, 1.0, 0), Ending::Ended(1));
+        let [stopped, other] = [0, 1].map(|index| &run.servers[index]);
+        let setup = Setup { stopped: [stopped.name.clone()].into(), ..Setup::default() };
+        let passes = |silent: String| {
+            let seen = format!("1 of 3 servers do not answer in the Protobuf format: {silent}");
+            let checks = vec![Check { name: Check::STILL_ANSWER.to_owned(), passed: Some(false), seen }];
+            let measured =
+                measured(&run, &run.from[0], Some(&setup), RunResult { checks, ..fake::result(Vec::new()) });
+            assert_eq!(measured.is_excused, measured.result.has_passed());
+            measured.is_excused
+        };
+        assert!(passes(stopped.address.to_string()));
+        assert!(!passes(format!("{}, {}", stopped.address, other.address)));
     }
 
     #[test]

@@ -439,6 +439,9 @@ impl Check {
     /// The words that follow a server's address at the start of a check's text, if the check has killed it.
     pub const IS_DEAD: &str = " is dead";
 
+    /// The name of the check that fails if a server falls silent between two steps of a plan.
+    pub const STILL_ANSWER: &str = "all servers still answer";
+
     /// The server that died during this check.
     pub fn dead_server(&self) -> Option<&str> {
         let (server, _) = self.seen.split_once(Self::IS_DEAD)?;

@@ -45,7 +45,6 @@ const SHOWN_FROM_SECONDS: f64 = 1.0;
 const CUT_SHARE: f64 = 0.99;
 
 /// The check that fails if a server has fallen silent between two steps.
-const STILL_ANSWER: &str = "all servers still answer";
 
 /// A run of a plan.
 pub struct Course<'a> {
@@ -324,7 +323,7 @@ impl<'a> Course<'a> {
             let invalid = alive::invalid_reply_text(&servers, &alive, format)?;
             let text = invalid.clone().unwrap_or(text);
             self.say(&text);
-            let name = if self.alive.is_empty() { "all listed servers answer" } else { STILL_ANSWER };
+            let name = if self.alive.is_empty() { "all listed servers answer" } else { Check::STILL_ANSWER };
             let was_alive = |index: usize| self.alive.get(index).is_none_or(|it| *it);
             let is_expected = (0..servers.len())
                 .all(|index| alive[index] || !was_alive(index) || self.may_stop.contains(&servers[index]));
@@ -347,7 +346,7 @@ impl<'a> Course<'a> {
     /// Whether a server has died, other than by a fault of the plan.
     pub fn has_seen_death(&self) -> bool {
         let mut checks = self.result.checks.iter().chain(&self.result.advice);
-        checks.any(|check| check.dead_server().is_some() || check.name == STILL_ANSWER)
+        checks.any(|check| check.dead_server().is_some() || check.name == Check::STILL_ANSWER)
     }
 
     /// Notes the servers in the result.
