@@ -140,6 +140,7 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
         (addresses[0], addresses[plan.nodes - 1], settings::note(&plan.settings, is_without_aslr));
     let mut lines = Vec::new();
     match killed {
+        None if plan.nodes == 1 => lines.push(format!("1 node is ready on {first}{note}")),
         None => lines.push(format!("{} nodes are ready on {first} to {last}{note}", plan.nodes)),
         Some(died) => notice!("violet: {died}; the other nodes go on"),
     }

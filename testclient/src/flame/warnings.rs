@@ -23,7 +23,7 @@ pub fn print(name: &str, warnings: &[String]) {
 fn few_samples(samples: u64) -> Option<String> {
     (samples < SAMPLES_MIN).then(|| {
         format!(
-            "Too few samples: {samples} of the {SAMPLES_MIN} needed. Raise --seconds, --rounds or --rate."
+            "Too few samples: {samples} of the {SAMPLES_MIN} needed. Sample for longer, or under more load."
         )
     })
 }

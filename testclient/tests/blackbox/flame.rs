@@ -237,7 +237,7 @@ fn a_comparison_is_in_shares_and_in_time_per_request() {
     assert!(said.contains("-60.0 %. One round cannot show the variation"), "{said}");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
-        stderr.contains("warning: a: Too few samples: 10 of the 200 needed. Raise --seconds"),
+        stderr.contains("warning: a: Too few samples: 10 of the 200 needed. Sample for longer"),
         "{stderr}"
     );
     for file in ["table.md", "before-to-after.svg", "after-to-before.svg"] {

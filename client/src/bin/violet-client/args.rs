@@ -20,6 +20,9 @@ use violet_cli_support::manual::Print;
 use violet_client::{Format, RetryPolicy};
 
 const AFTER_HELP: &str = "\
+Commands marked (course) are those of the course protocol, and work with any
+course server, for keys of up to 32 bytes and without the options for items.
+
 Server selection:
   put, get, remove,        a nearby listed server, with failover to the others;
   *-many, siblings,        with --zero-hop, the key's replicas first (for a
@@ -109,7 +112,7 @@ pub struct Arguments {
     #[arg(long, global = true)]
     pub no_second_server: bool,
 
-    /// Fetch the placement table and send requests directly to the key's replicas (Violet only)
+    /// Fetch the placement table and send requests directly to the key's replicas
     #[arg(long, global = true)]
     pub zero_hop: bool,
 
@@ -124,33 +127,32 @@ pub struct Arguments {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Store a value under a key
+    /// Store a value under a key (course)
     Put {
         #[command(flatten)]
         store: StoreArguments,
         /// Replace only the values that this causal context covers ("" for none), and print the new context
-        /// (Violet only)
         #[arg(long, value_name = "HEX", conflicts_with = "ttl")]
         context: Option<String>,
     },
-    /// Print all concurrent values of a key and their context (Violet only)
+    /// Print all concurrent values of a key and their context
     Siblings {
         #[command(flatten)]
         key: KeyArguments,
     },
-    /// Write the value of a key to standard output
+    /// Write the value of a key to standard output (course)
     Get {
         #[command(flatten)]
         key: KeyArguments,
-        /// Print the token for 'cas' instead; with --json, the value, token and TTL (Violet only)
+        /// Print the token for 'cas' instead; with --json, the value, token and TTL
         #[arg(long)]
         token: bool,
     },
-    /// Remove a key
+    /// Remove a key (course)
     Remove {
         #[command(flatten)]
         key: KeyArguments,
-        /// Remove it only if it still has this token (Violet only)
+        /// Remove it only if it still has this token
         #[arg(long, value_name = "N", value_parser = items::parse_token, allow_negative_numbers = true)]
         token: Option<u64>,
     },
@@ -168,7 +170,7 @@ pub enum Command {
     },
     /// Remove many keys in batches
     RemoveMany(KeysArguments),
-    /// Store many values in batches, with an optional TTL (Violet only)
+    /// Store many values in batches, with an optional TTL
     ///
     /// It reads the same lines as 'put-many'.
     SetMany {
@@ -187,7 +189,7 @@ pub enum Command {
         /// The input file; standard input if omitted or `-`
         file: Option<PathBuf>,
     },
-    /// List the keys that start with a prefix, as JSON lines (Violet only)
+    /// List the keys that start with a prefix, as JSON lines
     ///
     /// Keys come in no particular order, and one can come twice. Unless the exit code is 0, some may be missing. Unreachable
     /// members that could have further keys are named on standard error. A cluster that was upgraded from 0.1.0 needs the setting scan=on.
@@ -199,81 +201,81 @@ pub enum Command {
         #[arg(long)]
         key_hex: bool,
     },
-    /// Check which servers respond
+    /// Check which servers respond (course)
     Alive(Reach),
-    /// Print each server's process ID
+    /// Print each server's process ID (course)
     Pid(Reach),
-    /// Print each server's count of live members
+    /// Print each server's count of live members (course)
     Members(Reach),
     /// List the members and their states, as one server sees them
     List,
-    /// List the replicas of a key, as one server sees them (Violet only)
+    /// List the replicas of a key, as one server sees them
     Where {
         #[command(flatten)]
         key: KeyArguments,
     },
     /// Print each server's name and its statistics as JSON
     Stats(Reach),
-    /// Show each member's load, memory and state, refreshed every second (Violet only)
+    /// Show each member's load, memory and state, refreshed every second
     ///
     /// Press `q` to quit. If standard output is not a terminal, each refresh is appended as plain text.
     Top(TopArguments),
-    /// Check the cluster, and name each problem with its remedy (Violet only)
+    /// Check the cluster, and name each problem with its remedy
     ///
     /// The exit code is 0 if the cluster is healthy, 1 if it has a problem, 3 if no node answers, and 4 if the nodes refuse
     /// this client.
     Health(HealthArguments),
-    /// Delete all data on the listed servers
+    /// Delete all data on the listed servers (course)
     Wipeout(Reach),
-    /// Stop a server immediately, as if it had crashed
+    /// Stop a server immediately, as if it had crashed (course)
     Shutdown {
         /// Shut down every listed server
         #[arg(long)]
         all: bool,
     },
-    /// Decommission a node: it hands its data to the others and exits (Violet only)
+    /// Decommission a node: it hands its data to the others and exits
     ///
     /// The node refuses if the data would not fit on the other members.
     Leave(super::leave::LeaveArguments),
-    /// Remove a dead member for good (Violet only)
+    /// Remove a dead member for good
     ///
     /// The member must be down. It needs the cluster key.
     Forget(super::forget::ForgetArguments),
-    /// Recover a strict cluster from a lost voter majority or lost chains (Violet only)
+    /// Recover a strict cluster from a lost voter majority or lost chains
     ///
     /// Without --accept-loss it prints what may be lost and changes nothing; the exit code is 0 if nothing needs recovery,
     /// and otherwise 4. It needs the cluster key.
     Recover(super::recover::RecoverArguments),
-    /// Measure which keys are requested most (Violet only)
+    /// Measure which keys are requested most
     Hot(HotArguments),
-    /// Stream slow requests until Ctrl-C (Violet only)
+    /// Stream slow requests until Ctrl-C
     Slow(SlowArguments),
-    /// Trace the requests for a key across all members until Ctrl-C (Violet only)
+    /// Trace the requests for a key across all members until Ctrl-C
     Follow {
         #[command(flatten)]
         key: KeyArguments,
         #[command(flatten)]
         how: FollowArguments,
     },
-    /// Change the replication factor and wait for rebalancing to finish (Violet only)
+    /// Change the replication factor and wait for rebalancing to finish
     Replicas(ReplicasArguments),
-    /// Activate record format 2, for TTLs, conditional writes, counters and long keys (Violet only)
+    /// Activate record format 2, for TTLs, conditional writes, counters and long keys
     ///
     /// This cannot be undone: nodes can no longer roll back to a release without the format. It needs the cluster key.
     Activate(super::activate::ActivateArguments),
-    /// Write all keys to standard output, as lines of JSON (Violet only)
+    /// Write all keys to standard output, as lines of JSON
     ///
     /// A dump is not a snapshot: it may or may not include concurrent writes. It follows layout changes and falls back to other
     /// replicas. If any key may be missing, the last line counts the unread partitions and the exit code is 3. It needs the
     /// cluster key or the backup key.
     Dump(DumpArguments),
-    /// Restore the keys of a dump (Violet only)
+    /// Restore the keys of a dump
     ///
     /// Keys written after the dump are left alone, and so are deleted keys that still have a tombstone; see --replace and --missing. A hand-written line such as
     /// {"key":"color","value":"red"} overwrites its key, and the last such line wins. An empty, truncated or incomplete dump is
     /// loaded as far as it goes, and the exit code is 2.
     Load(LoadArguments),
-    /// Back up a running cluster into a directory (Violet only)
+    /// Back up a running cluster into a directory
     ///
     /// The snapshot holds every write that was acknowledged before the command started. All nodes must run with --data. If
     /// the command fails, it leaves nothing behind. It needs the cluster key or the backup key.
@@ -284,7 +286,7 @@ pub enum Command {
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
-    /// Verify a snapshot and load it into a cluster of any size (Violet only)
+    /// Verify a snapshot and load it into a cluster of any size
     ///
     /// The cluster must be empty unless --merge is given. It needs the cluster key.
     Restore(RestoreArguments),
@@ -363,7 +365,7 @@ impl Command {
 /// A key.
 #[derive(Debug, Args)]
 pub struct KeyArguments {
-    /// The key, 1 to 32 bytes, or up to 250 with record format 2
+    /// The key, 1 to 250 bytes
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
     /// KEY is hex-encoded
@@ -374,7 +376,7 @@ pub struct KeyArguments {
 /// Some keys.
 #[derive(Debug, Args)]
 pub struct KeysArguments {
-    /// The keys, each 1 to 32 bytes, or up to 250 with record format 2
+    /// The keys, each 1 to 250 bytes
     #[arg(required_unless_present = "file", allow_negative_numbers = true, value_name = "KEY")]
     pub keys: Vec<OsString>,
     /// Read the keys from the output of 'dump --keys' or 'dump'; `-` is standard input

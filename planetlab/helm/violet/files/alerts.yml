@@ -74,7 +74,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: "Writes wait for compaction while the log cannot grow, and new keys are refused once the live data fills it. Free some space."
+          description: "Writes wait for compaction while the log cannot grow, and new keys are refused once the live data fills it. Make room on the filesystem, or enlarge it."
       - alert: VioletLogDamaged
         expr: violet_disk_damaged_slots > 0 or violet_disk_salvaged == 1 or increase(violet_disk_damage_found_total[1h]) > 0
         for: 1m

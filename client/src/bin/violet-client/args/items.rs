@@ -15,13 +15,13 @@ const DAY_MS: u64 = 86_400_000;
 /// A command that needs record format 2.
 #[derive(Debug, Subcommand)]
 pub enum ItemCommand {
-    /// Store a value of up to 1 MiB, with an optional TTL (Violet only)
+    /// Store a value of up to 1 MiB, with an optional TTL
     Set(StoreArguments),
-    /// Store a value if the key does not exist (Violet only)
+    /// Store a value if the key does not exist
     Add(StoreArguments),
-    /// Store a value if the key exists (Violet only)
+    /// Store a value if the key exists
     Replace(StoreArguments),
-    /// Store a value if the key still has a token: compare-and-set (Violet only)
+    /// Store a value if the key still has a token: compare-and-set
     Cas {
         #[command(flatten)]
         store: StoreArguments,
@@ -29,7 +29,7 @@ pub enum ItemCommand {
         #[arg(long, value_name = "N", value_parser = parse_token, allow_negative_numbers = true)]
         token: u64,
     },
-    /// Change or clear the TTL of a key (Violet only)
+    /// Change or clear the TTL of a key
     Touch {
         #[command(flatten)]
         key: KeyArguments,
@@ -40,11 +40,11 @@ pub enum ItemCommand {
         #[arg(long, conflicts_with = "ttl")]
         no_ttl: bool,
     },
-    /// Add to a decimal number, modulo 2^64, and print the result (Violet only)
+    /// Add to a decimal number, modulo 2^64, and print the result
     Incr(CountArguments),
-    /// Subtract from a decimal number, down to 0, and print the result (Violet only)
+    /// Subtract from a decimal number, down to 0, and print the result
     Decr(CountArguments),
-    /// Print the seconds until a key expires, or `none` (Violet only)
+    /// Print the seconds until a key expires, or `none`
     Ttl {
         #[command(flatten)]
         key: KeyArguments,
@@ -65,7 +65,7 @@ pub struct StoreArguments {
     /// The version stored with the value (protobuf only)
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true)]
     pub version: i32,
-    /// Expire after this time: seconds, or a number with ms, s, m, h or d. Without it, an earlier TTL is cleared (Violet only)
+    /// Expire after this time: seconds, or a number with ms, s, m, h or d. Without it, an earlier TTL is cleared
     #[arg(long, value_parser = parse_ttl, allow_hyphen_values = true)]
     pub ttl: Option<Duration>,
 }
