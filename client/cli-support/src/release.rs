@@ -1,11 +1,11 @@
-//! The version of Violet's programs. The two published crates have their own, which follows their API.
+//! The version of Violet's programs. The three published crates have their own, which follows their API.
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use git_version::git_version;
 
 /// The release, as the workspace's manifest has it.
-pub const VERSION: &str = "0.6.0";
+pub const VERSION: &str = "0.7.0";
 
 /// The text of `--version`: the release, and the commit in a release build of a Git checkout.
 ///
