@@ -238,3 +238,11 @@ fn the_profiles_of_several_nodes_are_merged() {
         assert!(refusal_of(&mut command()).contains(expected), "{expected}");
     }
 }
+
+#[test]
+fn a_missing_output_directory_is_reported_before_any_node_is_asked() {
+    let arguments = ["profile", "--node", "127.0.0.1:1", "--output", "missing/node.svg"];
+    let output = Command::new(env!("CARGO_BIN_EXE_violet")).args(arguments).output().expect("it runs");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("missing/node.svg"), "{stderr}");
+}

@@ -69,6 +69,10 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let path = |name| matches.get_one::<PathBuf>(name).map(PathBuf::as_path);
     let format = matches.get_one::<String>("format").and_then(|name| Format::named(name));
     let format = format.or_else(|| format_of(path("output")?)).unwrap_or(Format::Svg);
+    let output =
+        path("output").map_or_else(|| Path::new("flamegraph").with_extension(format.name()), Path::to_owned);
+    // A missing directory must not cost a profile that cannot be taken again.
+    std::fs::metadata(output.with_file_name(".")).map_err(|error| Failure::File(output.clone(), error))?;
     let (mut costs, mut left_out) = (None, None);
     let profile = match (path("input"), matches.get_one::<u64>(CHILD_FLAG)) {
         (Some(input), Some(debug_bytes)) => {
@@ -93,8 +97,6 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
             profile
         }
     };
-    let output =
-        path("output").map_or_else(|| Path::new("flamegraph").with_extension(format.name()), Path::to_owned);
     std::fs::write(&output, profile.body).map_err(|error| Failure::File(output.clone(), error))?;
     if let Some(warning) = profile.warning {
         eprintln!("violet: warning: {warning}");

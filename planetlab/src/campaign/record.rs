@@ -8,7 +8,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use violet_results::result::Event;
 
@@ -133,6 +133,7 @@ impl Run {
     /// The file, and what is wrong with it.
     pub fn load(directory: &Path, id: &str) -> Result<Self> {
         let file = folder(directory, id).join("run.json");
+        ensure!(folder(directory, id).exists(), "{} has no run named '{id}'", directory.display());
         let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         let run: Self = serde_json::from_str(&text)
             .with_context(|| format!("{} is not a valid run record", file.display()))?;

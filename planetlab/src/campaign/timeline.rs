@@ -165,7 +165,7 @@ impl Timeline {
             _ => {
                 let (Entry { at, text, .. }, state) =
                     (&self.entries[index], format!("{state:?}").to_lowercase());
-                bail!("'{text}' at {at:?}: the node on {host} is {state} then")
+                bail!("'{text}' at {at:?} cannot apply, because the node on {host} would be {state}")
             }
         })
     }
@@ -256,8 +256,12 @@ mod tests {
             (&["1s kill fra"], true, "unknown command 'kill'"),
             (&["soon crash fra"], true, "not a valid duration"),
             (&["60s crash fra"], true, "--limit of 60 s"),
-            (&["1s resume fra"], true, "fra is running then"),
-            (&["2s pause fra", "1s crash fra"], true, "'pause fra' at 2s: the node on fra is down then"),
+            (&["1s resume fra"], true, "fra would be running"),
+            (
+                &["2s pause fra", "1s crash fra"],
+                true,
+                "'pause fra' at 2s cannot apply, because the node on fra would be down",
+            ),
             (&["1s heal"; ENTRIES_MAX + 1], true, "up to 1000"),
         ] {
             let error = format!("{:#}", parse(lines, is_emulated).unwrap_err());

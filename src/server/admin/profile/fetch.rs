@@ -25,7 +25,7 @@ const PEM_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message documents its variant")]
 pub enum FetchError {
-    #[error("{0}: {1}{hint}", hint = if .1.kind() == ErrorKind::ConnectionReset { "; is this the admin port?" } else { "" })]
+    #[error("{0}: {1}{hint}", hint = if .1.kind() == ErrorKind::ConnectionReset { "; is the node running, and is this its admin port?" } else { "" })]
     Io(SocketAddr, #[source] io::Error),
     #[error("{0}: not a Violet admin server")]
     NotHttp(SocketAddr),
