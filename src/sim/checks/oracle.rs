@@ -96,7 +96,7 @@ pub struct Write {
     pub replicas: Vec<usize>,
     /// It is a default `load`, which stores a value under its old version, and so replaces no later write.
     pub is_reload: bool,
-    /// At that load, some member still had a later record of the key.
+    /// At that load, some member still had a later record of the key, or a copy of a disk did that has been restored since.
     pub is_shadowed: bool,
 }
 

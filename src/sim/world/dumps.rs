@@ -88,7 +88,33 @@ struct Import {
     outcomes: BTreeMap<usize, Outcome>,
 }
 
+/// What a saved copy of a disk does to loads if it is restored.
+#[derive(Debug, Default)]
+pub(super) struct SavedCopy {
+    /// The version that it has of each key.
+    versions: BTreeMap<String, Version>,
+    /// The later default loads of an older version, by key and index among its writes.
+    shadows: Vec<(String, usize)>,
+}
+
 impl World {
+    /// Notes which versions a copy of a node's disk has.
+    pub(super) fn note_saved_copy(&mut self, node: usize) {
+        let version_of = |name: &String| {
+            let key = item::key_of(name.as_bytes()).expect("the script has checked the name");
+            Some((name.clone(), self.hosts[node].version_of(&key)?))
+        };
+        let versions = self.checked.writes.keys().filter_map(version_of).collect();
+        self.checked.copies.insert(node, SavedCopy { versions, shadows: Vec::new() });
+    }
+
+    /// Tells the oracle that a member has later records than some loads again.
+    pub(super) fn note_restored_copy(&mut self, node: usize) {
+        for (name, index) in self.checked.copies.get(&node).into_iter().flat_map(|copy| &copy.shadows) {
+            self.checked.writes.get_mut(name).expect("it was loaded")[*index].is_shadowed = true;
+        }
+    }
+
     /// The newest lasting value of each key on the members that a node takes for alive. `None` if they do not answer.
     pub fn dump(&mut self, via: usize) -> Option<Vec<Dumped>> {
         self.write_down(format!("dump via n{via}"));
@@ -173,6 +199,12 @@ impl World {
                 self.writes_of(record).last_mut().expect("it was added").is_shadowed = true;
             } else if outcomes.values().all(is_held) {
                 self.prune_audit.note_reload(record.key, record.version, outcomes.keys().copied());
+                let index = self.writes_of(record).len() - 1;
+                for copy in self.checked.copies.values_mut() {
+                    if Some(&record.version) < copy.versions.get(&record.name) {
+                        copy.shadows.push((record.name.clone(), index));
+                    }
+                }
             }
         }
     }

@@ -3,7 +3,7 @@
 /// One documented reason why a read may differ from the last acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exception {
-    /// A default `load` has brought a deleted key back, and an absent member's later value has won over the loaded one.
+    /// A default `load` has brought a deleted key back, and the later value of an absent member or a restored disk has won.
     HeldValue,
     /// Beside 0.3.0 or earlier, a returning member keeps what it stored within 5 s of its last contact.
     ContactTimes,

@@ -30,6 +30,9 @@ impl Exceptions<'_> {
                 || self.applies(Exception::CreatedOnBothSides, || {
                     self.is_created_on_both_sides(value, removal, writes)
                 })
+                || self.applies(Exception::HeldValue, || {
+                    self.is_copy_restored_after(removal) && may_win_over_load(value, removal, writes)
+                })
                 || (self.may_miss_tombstone(removal) && self.may_escape_pruning(value, removal, writes)))
     }
 
@@ -141,6 +144,12 @@ impl Exceptions<'_> {
                 .backups
                 .iter()
                 .any(|&(node, at)| recent.overlaps(Window::at(at)) && is_restored(node))
+    }
+
+    /// Whether a node has started from a copy of its disk after the tombstone was gone.
+    fn is_copy_restored_after(&self, removal: &Write) -> bool {
+        let has_copy = |node| self.faults.backups.iter().any(|it| it.0 == node);
+        self.disk_losses().any(|it| has_copy(it.0) && self.collected_at(removal) < it.1)
     }
 
     /// Whether a change of the layout has met another fault, so that "a former replica's handoff takes over 5 s".
