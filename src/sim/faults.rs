@@ -140,7 +140,8 @@ impl Fault {
             }
             Self::RotSegment(node, seed) => {
                 world.history.faults.has_lost_state = true;
-                world.hosts[*node].segments().rot(&mut Rng::new(*seed));
+                let has_other_copies = 1 < world.hosts[*node].config().backups;
+                world.hosts[*node].segments().rot(has_other_copies, &mut Rng::new(*seed));
             }
             // A node that has left in the meantime stays away.
             Self::Start(node) => {

@@ -153,15 +153,16 @@ impl SegmentDisk {
         }
     }
 
-    /// Applies random damage to a random segment, and sometimes also to the heads file.
-    pub fn rot(&mut self, rng: &mut Rng) {
+    /// Applies random damage to a random segment, and sometimes also to the heads file, unless segments have no other copies.
+    /// A sole copy that is truncated and has no heads file looks like the result of a power cut.
+    pub fn rot(&mut self, has_other_copies: bool, rng: &mut Rng) {
         const KINDS: [Damage; 5] =
             [Damage::Flip, Damage::Truncate, Damage::Shorten, Damage::Unlink, Damage::Spoil];
         let file = self.list().nth(rng.index(self.files.len().max(1)));
         if let Some((name, length @ 1..)) = file {
             self.damage(name, rng.index(length), KINDS[rng.index(KINDS.len())]);
         }
-        if rng.chance(200_000) {
+        if rng.chance(200_000) && has_other_copies {
             self.heads.pop();
         }
     }

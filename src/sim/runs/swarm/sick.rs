@@ -128,7 +128,7 @@ impl Stage {
         self.world.harm_log(node, harm, Spot::Seeded(self.rng.roll()));
         // With one backup a segment has no other copy.
         if 1 < self.config.backups {
-            self.world.hosts[node].segments().rot(&mut self.rng);
+            self.world.hosts[node].segments().rot(1 < self.config.backups, &mut self.rng);
         }
     }
 
