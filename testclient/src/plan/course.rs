@@ -44,8 +44,6 @@ const SHOWN_FROM_SECONDS: f64 = 1.0;
 /// A phase that lasted less than this share of its time was cut short.
 const CUT_SHARE: f64 = 0.99;
 
-/// The check that fails if a server has fallen silent between two steps.
-
 /// A run of a plan.
 pub struct Course<'a> {
     /// The plan.

@@ -114,7 +114,7 @@ const WARNING: &[Case] = &[
         ],
     ),
     ("ClockOffset", NODE, &[("violet_clock_within_limit", ONE, ZERO)]),
-    ("LinkCut", "", &[("violet_cut_links", ZERO, ONE)]),
+    ("LinkCut", NODE, &[("violet_cut_links", ZERO, ONE)]),
     ("TcpBlocked", "", &[("violet_members_tcp_unreachable", ZERO, ONE)]),
     ("LinkSaturated", NODE, &[("violet_link_saturated", ZERO, ONE)]),
     ("WriteUnconfirmed", NODE, &[("violet_unconfirmed_write_seconds", ONE, RISING)]),
