@@ -38,10 +38,12 @@ GROUPS = {
         "n15-d64-mtu": "15 nodes, MTU 1500",
         "strict-redis": "3 nodes, strict mode",
     },
-    "One request per datagram, against Redis Cluster": {
+    "One request per datagram, against Redis": {
+        "n1-d1-c256": "1 node, 256 clients",
         "n15-d1-c64": "15 nodes, routed clients",
         "r64-n15": "15 nodes, course clients",
         "r64-n15-tuned": "15 nodes, course clients, tuned scheduling",
+        "r64-n15-proxied proxied": "15 nodes, course clients, vs. twemproxy",
         "r64-n99": "99 nodes, course clients",
         "r64-n99-tuned": "99 nodes, course clients, tuned scheduling",
     },
@@ -52,12 +54,15 @@ GROUPS = {
         "application-memcached": "90% reads, memcached port",
         "memcached-sets-n3": "Memcached sets, 3 nodes",
         "memcached-sets-n6": "Memcached sets, 6 nodes",
+        "multi-get-n3": "Memcached get of 100 keys, 3 nodes",
         "multi-get-n6": "Memcached get of 100 keys, 6 nodes",
+        "routed-gets-n6": "Routed get of 64 keys, 6 nodes",
     },
     "The memcached port, against Redis behind twemproxy": {
         "application-memcached proxied": "90% reads, 3 nodes",
         "memcached-sets-n3 proxied": "Sets, 3 nodes",
         "memcached-sets-n6 proxied": "Sets, 6 nodes",
+        "multi-get-n3 proxied": "Get of 100 keys, 3 nodes",
         "multi-get-n6 proxied": "Get of 100 keys, 6 nodes",
     },
     "Libraries, against those of Redis": {
@@ -80,10 +85,10 @@ GROUPS = {
     "Writes on one node, against Redis": {
         "sync-d16": "Fsynced, batches of 16",
         "sync-d1": "Fsynced, unbatched",
-        "logged 1000": "Unbatched vs. pipelines, 1,000 B, with logs",
-        "logged 100": "Unbatched vs. pipelines, 100 B, with logs",
-        "unbatched 100": "Unbatched vs. pipelines, 100 B",
-        "unbatched 1000": "Unbatched vs. pipelines, 1,000 B",
+        "logged 1000": "GSO bursts vs. pipelines, 1,000 B, with logs",
+        "logged 100": "GSO bursts vs. pipelines, 100 B, with logs",
+        "unbatched 100": "GSO bursts vs. pipelines, 100 B",
+        "unbatched 1000": "GSO bursts vs. pipelines, 1,000 B",
     },
     "Against memcached": {
         "java-4k": "Java, 32 threads, 3 nodes vs. 1",
