@@ -124,6 +124,12 @@ impl Rtt {
         self.detour.get()
     }
 
+    /// The part of the RTT that distance explains.
+    #[must_use]
+    pub fn distance(&self) -> Duration {
+        self.path().saturating_sub(self.detour())
+    }
+
     /// The smoothed RTT.
     #[must_use]
     pub fn smoothed(&self) -> Duration {
