@@ -300,7 +300,16 @@ impl KeyChecker<'_> {
         // A cache refreshes a record by writing it again, which can carry it past the WIPEOUTs of one node after another.
         let is_refreshed = |during: Window| {
             let is_hit = |op: &Op| op.seen == Seen::Found(put) && op.window().overlaps(during);
-            self.op(put).version < self.op(read).version && self.history.ops.iter().any(is_hit)
+            // The reply to a late retry is not recorded.
+            let is_late_read = |op: &Op| {
+                let sent = Window { since: op.last_sent, until: op.last_sent + self.model.round_trip };
+                op.key == self.key
+                    && op.action == Action::Get
+                    && op.window().until < sent.since
+                    && sent.overlaps(during)
+            };
+            self.op(put).version < self.op(read).version
+                && self.history.ops.iter().any(|op| is_hit(op) || is_late_read(op))
         };
         let is_wiped = self.wipe_rounds.iter().any(|&(since, until)| {
             written < since && until < invoked && !is_refreshed(Window { since, until })

@@ -269,6 +269,20 @@ fn histories_that_reach_documented_exceptions_pass() {
     assert!(0 < findings.snapshots && findings.retries.to_string().contains("other-side"), "{findings:?}");
 }
 
+#[test]
+fn a_late_retry_of_a_read_may_refresh_a_key_between_wipeouts() {
+    let options = Options {
+        consistency: Consistency::Available,
+        has_items: true,
+        draw: Draw::WithinMode,
+        geometry: Geometry::STANDARD,
+        trouble: Duration::from_secs(10),
+        ..options(5, Some(FaultProfile::Rough))
+    };
+    let run = swarm::run(&options);
+    assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
+}
+
 /// A cache node misses a write while it is down, and starts behind a network partition.
 #[test]
 fn a_minority_of_a_cache_refreshes_nothing() {
