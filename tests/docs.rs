@@ -59,7 +59,8 @@ fn check_page(page: &str) {
 fn testbed_walkthrough_needs_sshd_long_run() {
     let page = "docs/tools/testbed.md";
     let [open, typed, ..] = &blocks(page)[..] else { panic!("{page} has no walk-through") };
-    let (build, shell) = open.code.trim_end().rsplit_once('\n').expect("the last line opens the shell");
+    let shell = open.code.trim_end();
+    let build = r#"make testbed-build; PATH="$PWD/target/release:$PATH""#;
     // The checkout's `.violet` may hold the keys of a real testbed.
     let leave_checkout = r#"ln -s "$PWD/target" "$DIR"; cd "$DIR""#;
     let input = format!("\"$(cat <<'END'\n{}END\n)\"", typed.code);
