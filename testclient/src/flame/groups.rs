@@ -137,7 +137,7 @@ const GROUP_PREFIXES: &[(&str, Group)] = &[
     ("flume", Group::Channel),
     ("mio::", Group::Channel),
     ("server::ThreadSignals::", Group::Channel),
-    // Its name up to release 0.5.0.
+    // Its name in the gallery's recordings.
     ("server::Shared::", Group::Channel),
     ("server::JobChannel::", Group::Channel),
     ("server::Sleepers::", Group::Channel),

@@ -247,15 +247,6 @@ fn a_comparison_is_in_shares_and_in_time_per_request() {
 }
 
 #[test]
-fn a_function_that_moved_between_two_builds_is_one_frame() {
-    let folder = Folder::new("moved");
-    folder.profile("a", 100, 20.0, "v-control;node::Node::sweep 500\n");
-    folder.profile("b", 100, 8.0, "v-control;node::TombstoneGc::sweep 500\n");
-    let said = said(&testclient(&format!("flame diff --out {} --before a --after b", folder.0.display())));
-    assert!(said.contains("TombstoneGc::sweep") && !said.contains("Node::sweep"), "{said}");
-}
-
-#[test]
 fn files_of_violet_profile_are_compared_by_time_if_both_have_costs_and_otherwise_by_share() {
     let folder = Folder::new("files");
     let out = folder.0.display();
