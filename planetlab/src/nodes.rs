@@ -32,9 +32,8 @@ pub use on_host::LogLine;
 const OWN_SETTINGS: [&str; 5] = ["listen", "advertise", "servers", "cluster-key-file", "site"];
 
 /// What `--locked` sets, as `violet print config --locked` does.
-const LOCKED_SETTINGS: [(&str, &str); 2] = [("admin-commands", "key"), ("verify-source", "on")];
-/// A further setting of `--locked`, omitted if it would split a running cluster; see [`Given::encrypted`].
-const LOCKED_ENCRYPTION: (&str, &str) = ("peer-encryption", "require");
+const LOCKED_SETTINGS: [(&str, &str); 3] =
+    [("admin-commands", "key"), ("peer-encryption", "require"), ("verify-source", "on")];
 
 /// The file in the local directory that stores the options of the last start.
 const GIVEN_FILE: &str = "settings.json";
@@ -268,9 +267,6 @@ impl Plan {
         if given.locked {
             settings.extend(LOCKED_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
-        if given.encrypted {
-            settings.insert(LOCKED_ENCRYPTION.0.into(), LOCKED_ENCRYPTION.1.into());
-        }
         settings.extend(given.settings.clone());
         if let Some(gossip) = inventory.gossip.as_ref() {
             settings.entry("gossip".into()).or_insert_with(|| gossip.clone());
@@ -332,18 +328,13 @@ struct Given {
     settings: BTreeMap<String, String>,
     #[serde(default)]
     locked: bool,
-    /// Whether `--locked` includes [`LOCKED_ENCRYPTION`]. It does not if saved by an older release, whose nodes cannot
-    /// encrypt, so this is then turned on only when all hosts start at once.
-    #[serde(default)]
-    encrypted: bool,
 }
 
 impl Given {
     /// Reads the options. A restart, or a start with `--only`, keeps a saved `--locked`, and reuses the saved settings
     /// if none are given.
     fn of(matches: &ArgMatches, action: Action) -> Result<Self> {
-        let locked = matches.get_flag("locked");
-        let mut given = Self { locked, encrypted: locked, ..Self::default() };
+        let mut given = Self { locked: matches.get_flag("locked"), ..Self::default() };
         for text in matches.get_many::<String>("set").into_iter().flatten() {
             let (name, value) = text
                 .split_once('=')
@@ -359,18 +350,14 @@ impl Given {
         }
         if action == Action::Restart || matches.contains_id("only") {
             let saved = Self::read(&local_dir(matches).join(GIVEN_FILE))?;
-            let is_gradual = matches.contains_id("only") || matches.get_flag("rolling");
-            given.encrypted &= !(saved.locked && !saved.encrypted && is_gradual);
             if given.settings.is_empty() {
                 given.settings = saved.settings;
                 // A new `--locked` overrides an earlier `--set`.
                 let is_replaced = |name: &str| LOCKED_SETTINGS.iter().any(|(locked, _)| *locked == name);
                 given.settings.retain(|name, _| !(given.locked && is_replaced(name)));
-                given.settings.retain(|name, _| !(given.encrypted && name == LOCKED_ENCRYPTION.0));
             }
             // Changing another setting must not undo `--locked`.
             given.locked |= saved.locked;
-            given.encrypted |= saved.encrypted;
         }
         Ok(given)
     }
@@ -509,11 +496,6 @@ mod tests {
         assert_eq!(check(restart_command(), &["--set", "replicas=2"]), "key 127.0.0.1,::1 require 2 on");
         assert_eq!(check(start_command(), &["--only", "a"]), "key 127.0.0.1,::1 require 2 on");
         assert_eq!(check(start_command(), &[]), "open 127.0.0.1,::1");
-        // An older release has locked the cluster.
-        std::fs::write(dir.path().join(GIVEN_FILE), r#"{"settings":{},"locked":true}"#).unwrap();
-        assert_eq!(check(restart_command(), &["--rolling", "--locked"]), "key 127.0.0.1,::1 on");
-        assert_eq!(check(restart_command(), &[]), "key 127.0.0.1,::1 on");
-        assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 require on");
     }
 
     #[test]

@@ -140,7 +140,7 @@ mod tests {
     fn a_restart_makes_the_cost_unknown_although_the_sums_have_grown() {
         let before = reading(&[(Some(1), 10), (None, 20)]);
         assert_eq!(reading(&[(Some(2), 11), (None, 90)]).cost_since(&before), None, "another instance");
-        assert_eq!(reading(&[(Some(1), 90), (None, 19)]).cost_since(&before), None, "an earlier release");
+        assert_eq!(reading(&[(Some(1), 90), (None, 19)]).cost_since(&before), None, "no instance");
         let local = |usage| Reading { processes: Some(vec![usage]), ..before.clone() };
         assert!(local(Some((2, 1))).cost_since(&local(Some((1, 1)))).is_some());
         assert_eq!(local(None).cost_since(&local(Some((1, 1)))), None, "the process has ended");

@@ -1,7 +1,7 @@
 //! Polls nodes for their member counts and repair status.
 //!
 //! Only the client protocol is used: GETMEMBERSHIPCOUNT, and the private commands for statistics (0x23, JSON) and
-//! replica lookup (0x27). A counter that a node does not report is taken as 0, so an older node never blocks a wait.
+//! replica lookup (0x27). A counter that a node does not report is taken as 0, so it never blocks a wait.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -57,7 +57,6 @@ fn load(runner: &Runner<'_>, method: Steady, cluster: &OwnCluster, ports: &[Sock
     let open = |verb, workload| Pipelined::new(Protocol::MemcachedCommands(verb), ports, workload, 0);
     let hot = Workload { keys: HOT_KEYS, clients: CONNECTIONS, depth: DEPTH, ..runner.workload(0) };
     let mut note = format!("{CONNECTIONS} connections at depth {DEPTH}");
-    // A preload also waits for the activation of items.
     let mut load = match method {
         Steady::Increments => {
             open(Verb::SetZero, hot)?.preload()?;

@@ -61,8 +61,7 @@ pub enum FromAgent {
         version: String,
         /// The agent's host.
         machine: Machine,
-        /// Whether the agent applies [`CheckOrder::overrides`]. Older agents ignore them.
-        #[serde(default)]
+        /// Always true: the agent applies [`CheckOrder::overrides`]. A pool of 0.7.0 warns without it.
         applies_overrides: bool,
     },
     /// Rejects the handshake.

@@ -54,12 +54,6 @@ pub struct Met {
     pub warnings: Vec<String>,
 }
 
-/// What an agent says about itself.
-struct Greeting {
-    machine: Machine,
-    applies_overrides: bool,
-}
-
 impl AgentPool {
     /// Connects to all agents and measures their clock offsets.
     ///
@@ -81,15 +75,9 @@ impl AgentPool {
             threads.into_iter().map(|thread| thread.join().expect("a handshake does not panic")).collect()
         });
         for (name, handshake) in names.iter().zip(handshakes) {
-            let (stream, Greeting { machine, applies_overrides }, offset) = handshake?;
+            let (stream, machine, offset) = handshake?;
             met.machines.push(machine);
             met.warnings.extend(offset.judge(name)?);
-            if !applies_overrides {
-                met.warnings.push(format!(
-"agent {name} is an older build that ignores a plan's grader, so it may fail servers that \
-                     the course would pass; upgrade it"
-));
-            }
             stream.set_read_timeout(None).with_context(|| format!("agent {name}"))?;
             met.pool.members.push(Member { name: name.clone(), stream, offset, is_lost: false });
         }
@@ -289,12 +277,12 @@ fn sum_of(by_agent: &[PhaseProgress]) -> PhaseProgress {
     sum
 }
 
-fn handshake(name: &str, token: Option<&str>) -> Result<(TcpStream, Greeting, Offset)> {
+fn handshake(name: &str, token: Option<&str>) -> Result<(TcpStream, Machine, Offset)> {
     let mut stream = connect(name)?;
-    let greeting = greet(name, &mut stream, token)?;
+    let machine = greet(name, &mut stream, token)?;
     let offset =
         read_clock(&mut stream).with_context(|| format!("agent {name}: cannot measure the clock offset"))?;
-    Ok((stream, greeting, offset))
+    Ok((stream, machine, offset))
 }
 
 fn connect(name: &str) -> Result<TcpStream> {
@@ -314,7 +302,7 @@ fn connect(name: &str) -> Result<TcpStream> {
     Ok(stream)
 }
 
-fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Greeting> {
+fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Machine> {
     let hello = ToAgent::Hello {
         protocol: PROTOCOL,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -322,9 +310,7 @@ fn greet(name: &str, stream: &mut TcpStream, token: Option<&str>) -> Result<Gree
     };
     let answer = send(stream, &hello).and_then(|()| receive::<FromAgent>(stream));
     match answer {
-        Ok(FromAgent::Welcome { protocol: PROTOCOL, machine, applies_overrides, .. }) => {
-            Ok(Greeting { machine, applies_overrides })
-        }
+        Ok(FromAgent::Welcome { protocol: PROTOCOL, machine, .. }) => Ok(machine),
         Ok(FromAgent::Welcome { protocol, version, .. }) => Err(anyhow!(
             "agent {name} uses protocol version {protocol} (release {version}), not {PROTOCOL}; run \
              the same release on every machine"
@@ -365,10 +351,13 @@ mod tests {
             let (mut stream, _) = listener.accept().unwrap();
             let hello: ToAgent = receive(&mut stream).unwrap();
             assert!(matches!(hello, ToAgent::Hello { protocol: PROTOCOL, .. }));
-            // As an older agent sends it.
             let machine = Machine { host: "there".to_owned(), ..Machine::default() };
-            let welcome =
-                serde_json::json!({"welcome": {"protocol": PROTOCOL, "version": "", "machine": machine}});
+            let welcome = FromAgent::Welcome {
+                protocol: PROTOCOL,
+                version: String::new(),
+                machine,
+                applies_overrides: true,
+            };
             send(&mut stream, &welcome).unwrap();
             while let Ok(message) = receive::<ToAgent>(&mut stream) {
                 match message {
@@ -403,8 +392,7 @@ mod tests {
         let bad = agent(|stream| stream.shutdown(std::net::Shutdown::Both).unwrap());
         let Met { mut pool, machines, warnings } = AgentPool::meet(&[good, bad.clone()], None).unwrap();
         assert_eq!(machines.len(), 2);
-        assert!(warnings.len() == 4 && warnings[0].contains("clock offset is +3"), "{warnings:?}");
-        assert!(warnings[1].contains("older build"), "{warnings:?}");
+        assert!(warnings.len() == 2 && warnings[0].contains("clock offset is +3"), "{warnings:?}");
         let mut offered = 0;
         let stop = Stop::default();
         let phase = pool.load(&order(None, 100), &stop, &mut |progress| offered = progress.offered).unwrap();
