@@ -43,12 +43,12 @@ pub enum Page {
 impl Page {
     /// Renders this page for a program.
     #[must_use]
-    pub fn about(self, mut program: Command) -> Vec<u8> {
+    pub fn about(self, program: Command) -> Vec<u8> {
         let mut page = Vec::new();
         match self {
             Self::Completions { shell } => {
                 let name = program.get_name().to_owned();
-                clap_complete::generate(shell, &mut program, &name, &mut page);
+                clap_complete::generate(shell, &mut without_hidden_commands(program), &name, &mut page);
                 // clap's bash script spells a hyphenated program name in two ways, which breaks completion after a
                 // subcommand.
                 let (one, other) = (name.replace('-', "__subcmd__"), name.replace('-', "__"));
@@ -60,6 +60,18 @@ impl Page {
             }
         }
     }
+}
+
+/// Clap completes hidden commands too, and cannot remove a command.
+fn without_hidden_commands(program: Command) -> Command {
+    if !program.get_subcommands().any(Command::is_hide_set) {
+        return program;
+    }
+    Command::new(program.get_name().to_owned())
+        .version(crate::release::VERSION)
+        .disable_help_subcommand(program.is_disable_help_subcommand_set())
+        .args(program.get_arguments())
+        .subcommands(program.get_subcommands().filter(|command| !command.is_hide_set()))
 }
 
 /// The help text of the program's `print` subcommand.

@@ -43,8 +43,7 @@ pub fn end(keys: u64, unread_partitions: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(line.as_bytes());
 }
 
-/// Appends a record as one JSON line, or only its key if `only_key` is set. An item always has a `token`, a field that
-/// releases without items refuse.
+/// Appends a record as one JSON line, or only its key if `only_key` is set. An item always has a `token`.
 pub fn push(copied: &Copied<'_>, only_key: bool, out: &mut Vec<u8>) {
     out.push(b'{');
     push_bytes("key", name_of(copied), out);

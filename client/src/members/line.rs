@@ -1,15 +1,10 @@
-//! A blocking, authenticated TCP connection to a node.
-//!
-//! It uses TLS, unless the node closes every such attempt, as a release without TLS does. Invariant: no request leaves in plaintext
-//! before the node has proven that it accepts plaintext, and a warning is on standard error.
+//! A blocking TCP connection to a node. TLS authenticates and encrypts it.
 
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::Once;
 use std::time::Duration;
 
 use super::conversation::{BulkKey, Conversation, Fault, Heard, Hello};
-use super::questions::TIME;
 use super::tls::Tls;
 use super::{Generation, MemberId, key};
 use crate::AccessKey;
@@ -20,8 +15,7 @@ const NEWEST: u8 = 1;
 /// The timeout of each connect, read and write.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The delay before each TLS attempt. One closed connection does not prove that a node lacks TLS: it may have too many
-/// connections.
+/// The delay before each attempt. A node closes new connections while it has too many.
 const TLS_PAUSES_MS: [u64; 4] = [0, 10, 40, 150];
 
 /// The key with which a client opens a [`Line`].
@@ -29,26 +23,25 @@ const TLS_PAUSES_MS: [u64; 4] = [0, 10, 40, 150];
 pub struct Credential {
     key: [u8; 32],
     is_backup: bool,
-    requires_tls: bool,
 }
 
 impl Credential {
     /// The cluster key, which permits everything.
     #[must_use]
     pub fn cluster(cluster_key: &[u8; 32]) -> Self {
-        Self { key: key::for_programs(cluster_key), is_backup: false, requires_tls: false }
+        Self { key: key::for_programs(cluster_key), is_backup: false }
     }
 
     /// A backup key, which permits only reads.
     #[must_use]
     pub fn backup(key: &AccessKey) -> Self {
-        Self { key: key.for_backups(), is_backup: true, requires_tls: true }
+        Self { key: key.for_backups(), is_backup: true }
     }
 
-    /// Restricts the credential to connections with TLS.
+    /// Changes nothing, because every [`Line`] uses TLS.
     #[must_use]
     pub fn with_encryption(self) -> Self {
-        Self { requires_tls: true, ..self }
+        self
     }
 
     /// Whether it is a backup key.
@@ -68,7 +61,7 @@ impl std::fmt::Debug for Credential {
 #[derive(Debug)]
 pub struct Line {
     stream: TcpStream,
-    tls: Option<Box<Tls>>,
+    tls: Box<Tls>,
     talk: Conversation,
     /// The bytes to send next.
     out: Vec<u8>,
@@ -79,7 +72,7 @@ impl Line {
     /// Connects to a node's advertised address and authenticates with the cluster key.
     ///
     /// # Errors
-    /// If the node is unreachable or closes the connection, as it does on a key mismatch.
+    /// If the node is unreachable or closes each connection, or the key is wrong.
     pub fn open(member: SocketAddr, cluster_key: &[u8; 32]) -> io::Result<Self> {
         Self::connect(member, &Credential::cluster(cluster_key))
     }
@@ -92,30 +85,19 @@ impl Line {
         for pause in TLS_PAUSES_MS {
             std::thread::sleep(Duration::from_millis(pause));
             let mut line = Self::dial(member, credential)?;
-            line.talk.over_tls();
-            line.tls = Some(Box::new(Tls::connect(line.talk.key())));
             let Err(error) = line.greet() else { return Ok(line) };
             let is_closed = matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe);
-            if !is_closed || line.tls.is_some_and(|tls| tls.has_received()) {
+            if !is_closed || line.tls.has_received() {
                 return Err(error);
             }
         }
-        if credential.requires_tls {
-            let why = "the node closed each TLS connection; see its log";
-            return Err(io::Error::new(ErrorKind::ConnectionRefused, why));
-        }
-        let mut line = Self::dial(member, credential)?;
-        line.greet()?;
-        // Only a response authenticates the node.
-        line.ask(&TIME)?;
-        warn_of_plaintext(member);
-        Ok(line)
+        Err(io::Error::new(ErrorKind::ConnectionRefused, "the node closed each TLS connection; see its log"))
     }
 
-    /// Whether it uses TLS.
+    /// Whether it uses TLS, which it always does.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
-        self.tls.is_some()
+        true
     }
 
     fn dial(member: SocketAddr, credential: &Credential) -> io::Result<Self> {
@@ -127,12 +109,14 @@ impl Line {
             generation: 0,
             nonce: random::bytes(),
         };
-        let talk = Conversation::ask(BulkKey::new(NEWEST, &credential.key), hello);
+        let mut talk = Conversation::ask(BulkKey::new(NEWEST, &credential.key), hello);
+        talk.over_tls();
+        let tls = Box::new(Tls::connect(talk.key()));
         let stream = TcpStream::connect_timeout(&member, PATIENCE)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.set_write_timeout(Some(PATIENCE))?;
-        Ok(Self { stream, tls: None, talk, out: Vec::new(), buffer: vec![0; 64 * 1024] })
+        Ok(Self { stream, tls, talk, out: Vec::new(), buffer: vec![0; 64 * 1024] })
     }
 
     fn greet(&mut self) -> io::Result<()> {
@@ -161,16 +145,11 @@ impl Line {
     }
 
     fn send(&mut self) -> io::Result<()> {
-        match &mut self.tls {
-            Some(tls) => {
-                let mut sent = 0;
-                while sent < self.out.len() {
-                    sent += tls.write(&mut self.stream, &[IoSlice::new(&self.out[sent..])])?;
-                }
-                tls.flush(&mut self.stream)?;
-            }
-            None => self.stream.write_all(&self.out)?,
+        let mut sent = 0;
+        while sent < self.out.len() {
+            sent += self.tls.write(&mut self.stream, &[IoSlice::new(&self.out[sent..])])?;
         }
+        self.tls.flush(&mut self.stream)?;
         self.out.clear();
         Ok(())
     }
@@ -178,11 +157,7 @@ impl Line {
     fn await_one(&mut self, wanted: Heard) -> io::Result<()> {
         loop {
             let most = self.talk.wanted().min(self.buffer.len());
-            let read = match &mut self.tls {
-                Some(tls) => tls.read(&mut self.stream, &mut self.buffer[..most]),
-                None => self.stream.read(&mut self.buffer[..most]),
-            };
-            let count = match read {
+            let count = match self.tls.read(&mut self.stream, &mut self.buffer[..most]) {
                 Ok(0) => return Err(ErrorKind::ConnectionReset.into()),
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -198,15 +173,6 @@ impl Line {
             }
         }
     }
-}
-
-fn warn_of_plaintext(member: SocketAddr) {
-    static WARNED: Once = Once::new();
-    let warning = format!(
-        "warning: {member} closed each TLS connection, so this one is in plaintext; --encrypt forbids that"
-    );
-    // A closed standard error must not fail the connection.
-    WARNED.call_once(|| _ = writeln!(io::stderr(), "violet-client: {warning}"));
 }
 
 fn nonsense(fault: Fault) -> io::Error {

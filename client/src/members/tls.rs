@@ -32,12 +32,10 @@ pub const HANDSHAKE_BYTES_MAX: usize = 8 * 1024;
 /// What precedes an Ed25519 seed in a PKCS #8 document (RFC 8410, section 10.3).
 const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
+/// It has only X25519, because the other curves cost far more.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
-/// The initiator's crypto provider, which offers only X25519. Responders also accept P-384, which older releases offer,
-/// but it costs far more.
-static INITIATOR_PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    Arc::new(CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..CryptoProvider::clone(&PROVIDER) })
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    Arc::new(CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..ring::default_provider() })
 });
 
 /// One end of a TLS connection. Its calls take the socket, which may be non-blocking.
@@ -55,7 +53,7 @@ impl Tls {
         let secret = secret_of(keys.initiator_key());
         let pair = key_pair(&secret);
         let pin = Arc::new(Pin { accepted: Vec::new(), chosen: (Arc::clone(&pair), false).into() });
-        let mut config = ClientConfig::builder_with_provider(Arc::clone(&INITIATOR_PROVIDER))
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(&[&TLS13])
             .expect("ring has TLS 1.3")
             .dangerous()
@@ -369,7 +367,7 @@ mod tests {
     fn the_name_of_a_key_does_not_replace_the_key() {
         let (node, members) = (key(1).accepting_backups(&[3; 32]), secret_of(key(1).initiator_key()));
         let trusting = Arc::new(Pin { accepted: Vec::new(), chosen: (key_pair(&members), false).into() });
-        let config = ClientConfig::builder_with_provider(Arc::clone(&INITIATOR_PROVIDER))
+        let config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .dangerous()

@@ -35,7 +35,7 @@ pub enum ItemError {
     TooLarge,
     /// The counter has changed, but the cluster no longer knows the result. Repeating the call would count twice.
     NumberLost,
-    /// The cluster has not activated record format 2.
+    /// The cluster does not take items yet.
     NotActivated,
     /// This server does not know item commands.
     Unsupported(SocketAddr),
@@ -53,14 +53,14 @@ pub enum ItemError {
         /// One of the servers that were tried.
         server: SocketAddr,
         /// [`io::ErrorKind::Unsupported`] if it speaks another protocol, and [`io::ErrorKind::ConnectionReset`] if it closes
-        /// each connection, as a node without streams does.
+        /// each connection.
         cause: io::ErrorKind,
     },
     /// The prefix of a scan is longer than [`NAME_BYTES_MAX`].
     PrefixLength(usize),
     /// The cursor is longer than that of any page.
     CursorLength(usize),
-    /// This server, or another member, does not know scans.
+    /// This server does not know scans.
     ScanUnsupported(SocketAddr),
     /// The cluster does not have the setting `scan=on`.
     ScanDisabled,
@@ -160,9 +160,12 @@ impl fmt::Display for ItemError {
                 "the counter was changed, but the result was lost; read the key instead of retrying",
             ),
             Self::NotActivated => {
-                write!(f, "{NEEDS} record format 2; run 'violet-client activate'. {UNFOUNDED}")
+                write!(
+                    f,
+                    "{NEEDS} items, which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate'. {UNFOUNDED}"
+                )
             }
-            Self::Unsupported(server) => write!(f, "{NEEDS} a newer release than {server} runs"),
+            Self::Unsupported(server) => write!(f, "{NEEDS} items, which {server} does not support"),
             Self::Request(error) => error.fmt(f),
             Self::ValueLimit { bytes, bytes_max } => {
                 write!(f, "the value has {bytes} bytes; at most {bytes_max} are allowed in the nodes' mode")
@@ -183,9 +186,7 @@ impl fmt::Display for ItemError {
             Self::CursorLength(bytes) => {
                 write!(f, "the cursor has {bytes} bytes; pass that of the previous page")
             }
-            Self::ScanUnsupported(server) => {
-                write!(f, "scan needs a newer release than {server} or another node of its cluster runs")
-            }
+            Self::ScanUnsupported(server) => write!(f, "{server} does not support scans"),
             Self::ScanDisabled => {
                 write!(f, "the cluster does not allow scans; its nodes need the setting scan=on. {UNFOUNDED}")
             }

@@ -28,7 +28,7 @@ fn node(codes: &[Option<u8>]) -> SocketAddr {
     });
     thread::spawn(move || {
         for code in codes {
-            bulk::serve(bulk::accept(&listener), address, |request| respond(request, code?));
+            bulk::serve(&listener, |request| respond(request, code?));
         }
     });
     address
@@ -120,14 +120,14 @@ fn a_later_release_keeps_its_reason_for_refusing_an_address() {
 }
 
 #[test]
-fn an_old_release_needs_an_upgrade() {
+fn a_closed_connection_is_no_refusal() {
     check(
         &[&[None]],
         &["violet-2"],
         expect![[r#"
         out: ""
-        err: "violet-client: SERVER runs a release that cannot forget a member; upgrade the nodes\n"
-        exit: 4
+        err: "violet-client: SERVER: connection reset; check `top` and retry\n"
+        exit: 3
     "#]],
     );
 }
@@ -143,14 +143,4 @@ fn the_member_is_one_address_and_is_not_asked_itself() {
         err: "violet-client: 127.0.0.1:1,127.0.0.1:2 has 2 addresses; name one member by its IP:PORT, node name or ID\n"
         exit: 2
     "#]].assert_eq(&(forget("SERVER") + &forget("127.0.0.1:1,127.0.0.1:2")));
-}
-
-#[test]
-fn a_fallback_to_plaintext_warns() {
-    let server = node(&[Some(DONE)]).to_string();
-    let output = super::run_showing(&server, &["--servers", "SERVER", "forget", "violet-2"], b"", |_| true);
-    assert!(
-        output.contains("warning: SERVER closed each TLS connection, so this one is in plaintext"),
-        "{output}"
-    );
 }

@@ -3,6 +3,7 @@
 use std::thread;
 
 use expect_test::expect;
+use violet_client::members::import::STATUS;
 use violet_client::members::operations::ACTIVATE;
 use violet_client::wire::batch::pieces::batch_id_of;
 use violet_client::wire::item::{CONFLICT, NOT_ACTIVATED, key_of};
@@ -132,8 +133,8 @@ fn failed_conditions_and_bad_input_have_their_exit_codes() {
         incr k => Increment Never 0 1 None; out: "" err: "violet-client: the value is not an unsigned 64-bit decimal number, or the key has siblings\n" exit: 5
         replace k v => Replace Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
         get LONG => Get Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
-        ttl k => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need record format 2; run 'violet-client activate'. If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect\n" exit: 4
-        get LONG => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need a newer release than SERVER runs\n" exit: 4
+        ttl k => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need items, which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate'. If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect\n" exit: 4
+        get LONG => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need items, which SERVER does not support\n" exit: 4
         put k v --ttl 0 => out: "" err: "violet-client: invalid value '0' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2
         put k v --ttl -5s => out: "" err: "violet-client: invalid value '-5s' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2
         put k v --ttl 1 --context 00 => out: "" err: "violet-client: the argument '--ttl <TTL>' cannot be used with '--context <HEX>' (see --help)\n" exit: 2
@@ -239,41 +240,45 @@ fn against_node(arguments: &[&str], stats: &'static [u8], response: Option<&'sta
         }
     });
     thread::spawn(move || {
-        let respond = |request: &[u8]| response.filter(|_| request == [ACTIVATE]).map(Vec::from);
+        let respond = |request: &[u8]| match request == STATUS {
+            true => Some(Vec::new()),
+            false => response.filter(|_| request == [ACTIVATE]).map(Vec::from),
+        };
         loop {
-            bulk::serve(bulk::accept(&listener), address, respond);
+            bulk::serve(&listener, respond);
         }
     });
     run(&address.to_string(), &[&["--servers", "SERVER"], arguments].concat(), b"")
 }
 
 #[test]
-fn activate_succeeds_only_when_the_members_report_the_format() {
-    let activate = |stats, response| against_node(&["activate", "--wait-seconds", "0"], stats, response);
-    let transcripts = [
-        activate(br#"{"record_format":2}"#, Some(b"")),
-        activate(br#"{"record_format":1}"#, Some(b"")),
-        activate(br#"{"record_format":1}"#, Some(b"a member is old")),
-        activate(b"{}", None),
-    ];
+fn activate_succeeds_only_if_the_members_confirm_it() {
+    let activate = |response| against_node(&["activate", "--wait-seconds", "0"], b"{}", response);
+    let transcripts = [activate(Some(b"")), activate(Some(b"it has not joined")), activate(None)];
     expect![[r#"
-        out: "record format 2 is active on all live members; they can no longer roll back to a release without it\n"
+        out: "all live members take items\n"
         err: ""
         exit: 0
         out: ""
-        err: "violet-client: activation has started and rollback has ended, but SERVER did not report record format 2 within 0 s; check `top` and run it again\n"
+        err: "violet-client: SERVER refused: it has not joined\n"
+        exit: 4
+        out: ""
+        err: "violet-client: SERVER: connection reset; check `top` and retry\n"
         exit: 3
-        out: ""
-        err: "violet-client: SERVER refused: a member is old\n"
-        exit: 4
-        out: ""
-        err: "violet-client: SERVER runs a release without record format 2; upgrade all nodes first\n"
-        exit: 4
-    "#]].assert_eq(&transcripts.concat());
+    "#]]
+    .assert_eq(&transcripts.concat());
 }
 
 #[test]
-fn a_file_with_items_is_not_loaded_before_activation() {
+fn activate_is_in_no_help_text() {
+    for arguments in ["--help", "print man", "print completions bash", "print completions zsh"] {
+        let text = run("SERVER", &Vec::from_iter(arguments.split(' ')), b"");
+        assert!(text.contains("replicas") && !text.contains("activat"), "{arguments}: {text}");
+    }
+}
+
+#[test]
+fn a_file_with_items_is_not_loaded_into_a_cluster_without_items() {
     let path = format!("{}/items-{}.jsonl", env!("CARGO_TARGET_TMPDIR"), std::process::id());
     let lines = [r#"{"key":"a","value":"b"}"#, r#"{"key":"c","value":"d","token":"1"}"#];
     std::fs::write(&path, lines.join("\n")).unwrap();
@@ -281,7 +286,7 @@ fn a_file_with_items_is_not_loaded_before_activation() {
     std::fs::remove_file(&path).unwrap();
     expect![[r#"
         out: ""
-        err: "violet-client: nothing was loaded: FILE line 2: key \"c\" is an item (it has a token, an expiry, a long key or a large value), which needs record format 2; run 'violet-client activate' first\n"
+        err: "violet-client: nothing was loaded: FILE line 2: key \"c\" is an item (it has a token, an expiry, a long key or a large value), which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate' first\n"
         exit: 2
     "#]].assert_eq(&output.replace(&path, "FILE"));
 }

@@ -19,12 +19,7 @@ use expect_test::{Expect, expect};
 use violet_client::wire::Status;
 
 /// Runs the program and shows all that came out of it. `SERVER` stands for the scripted server.
-/// The scripted servers have no TLS, and the warning about that is left out.
 fn run(server: &str, arguments: &[&str], input: &[u8]) -> String {
-    run_showing(server, arguments, input, |line| !line.contains("closed each TLS connection"))
-}
-
-fn run_showing(server: &str, arguments: &[&str], input: &[u8], is_shown: fn(&&str) -> bool) -> String {
     let mut child = Command::new(env!("CARGO_BIN_EXE_violet-client"))
         .args(arguments.iter().map(|argument| argument.replace("SERVER", server)))
         .env_remove("VIOLET_SERVERS")
@@ -37,7 +32,6 @@ fn run_showing(server: &str, arguments: &[&str], input: &[u8], is_shown: fn(&&st
     let output = child.wait_with_output().unwrap();
     let [out, err] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).replace(server, "SERVER"));
-    let err: String = err.split_inclusive('\n').filter(is_shown).collect();
     format!("out: {out:?}\nerr: {err:?}\nexit: {}\n", output.status.code().unwrap())
 }
 

@@ -20,7 +20,7 @@ fn node(stats: &'static str, responses: Vec<Option<Response>>) -> (String, mpsc:
     thread::spawn(move || server.answer_value(&server.receive(), stats.as_bytes(), 0));
     thread::spawn(move || {
         for response in responses.iter().chain(responses.last().into_iter().cycle()) {
-            bulk::serve(bulk::accept(&listener), address, |request| {
+            bulk::serve(&listener, |request| {
                 flags.send(accepts_loss(request)?).unwrap();
                 let mut bytes = Vec::new();
                 response.as_ref()?.encode(&mut bytes);
@@ -165,8 +165,8 @@ fn nodes_that_cannot_recover_say_why() {
         &[],
         expect![[r#"
         out: ""
-        err: "violet-client: SERVER does not know the recover request; its release has no strict mode\n"
-        exit: 4
+        err: "violet-client: SERVER: connection reset; check `top` and retry\n"
+        exit: 3
         accepted: 0
     "#]],
     );

@@ -38,14 +38,12 @@ Server selection:
   recover                  one listed server, with a voter majority if any has
   dump, load, snapshot,    all cluster members, discovered through a listed
   restore, replicas, top,  server
-  hot, slow, follow,
-  activate
+  hot, slow, follow
   verify, dump --snapshot  none
 
 Items (Violet only): TTLs, tokens, set, add, replace, cas, touch, incr, decr,
 keys of 33 to 250 bytes, and values above 10,000 bytes (raw: 15,000) and up to
-1 MiB need record format 2; on an upgraded cluster, see `activate`. Pass a large
-value with --file or on standard input.
+1 MiB. Pass a large value with --file or on standard input.
 
 Concurrent values (Violet only): `siblings KEY` prints one line per value,
 `value VERSION TEXT` or `value-hex VERSION HEX`, followed by `context HEX`.
@@ -58,8 +56,7 @@ Exit codes:
   1  no such key, or health found a problem
   2  invalid arguments, server list or input, or a file I/O error
   3  timeout or unreachable server, including a leave, forget, dump, load,
-     snapshot, restore, recovery, activation or replication change that did not
-     finish
+     snapshot, restore, recovery or replication change that did not finish
   4  a server refused the request, was overloaded or sent an invalid reply; or
      recover needs --accept-loss
   5  a condition failed and nothing changed: the key exists, has another token
@@ -192,7 +189,7 @@ pub enum Command {
     /// List the keys that start with a prefix, as JSON lines
     ///
     /// Keys come in no particular order, and one can come twice. Unless the exit code is 0, some may be missing. Unreachable
-    /// members that could have further keys are named on standard error. A cluster that was upgraded from 0.1.0 needs the setting scan=on.
+    /// members that could have further keys are named on standard error. A cluster that was founded without items needs the setting scan=on.
     Scan {
         /// Up to 250 bytes; all keys if omitted
         #[arg(allow_negative_numbers = true)]
@@ -259,9 +256,8 @@ pub enum Command {
     },
     /// Change the replication factor and wait for rebalancing to finish
     Replicas(ReplicasArguments),
-    /// Activate record format 2, for TTLs, conditional writes, counters and long keys
-    ///
-    /// This cannot be undone: nodes can no longer roll back to a release without the format. It needs the cluster key.
+    /// Turn on items in a cluster that has none yet
+    #[command(hide = true)]
     Activate(super::activate::ActivateArguments),
     /// Write all keys to standard output, as lines of JSON
     ///

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use super::report::Failure;
-pub use cluster::{fetch_placement, has_format_2};
+pub use cluster::fetch_placement;
 pub use export::dump;
 pub use load::load;
 pub use restore::restore;
@@ -112,7 +112,7 @@ struct Options {
     key: KeyFile,
 }
 
-/// Where the key of bulk connections is, and whether to encrypt.
+/// Where the key of bulk connections is, and whether to encrypt other requests too.
 #[derive(Debug, clap::Args)]
 pub struct KeyFile {
     /// The nodes' cluster key, for administrative commands. Defaults to 'cluster.key' in the directory of the server
@@ -166,8 +166,7 @@ impl KeyFile {
             let why = "the backup key cannot write or administer; this command requires --cluster-key-file";
             return Err(Failure::Refused(why.into()));
         }
-        let credential = Credential::cluster(&key);
-        Ok(if self.encrypt { credential.with_encryption() } else { credential })
+        Ok(Credential::cluster(&key))
     }
 
     /// Reads the cluster key.
@@ -199,9 +198,7 @@ pub fn not_reached(error: &io::Error, credential: &Credential) -> Failure {
                 format!(
                     "{error}: check that --backup-key-file matches the nodes' backup-key-file, and that their allow-clients includes this host"
                 )
-            } else if credential.with_encryption()
-                == Credential::cluster(&key::development()).with_encryption()
-            {
+            } else if *credential == Credential::cluster(&key::development()) {
                 format!(
                     "{error}: this command requires the cluster key; pass --cluster-key-file, or for dump and snapshot --backup-key-file"
                 )

@@ -109,11 +109,7 @@ fn ask_all(client: &mut Client, servers: &[SocketAddr], credential: &Credential,
 
 fn ask(node: SocketAddr, credential: &Credential, request: &[u8]) -> Outcome {
     let response = match ask_operator(node, credential, request) {
-        Ok(Some(response)) => response,
-        Ok(None) => {
-            let advice = format!("{node} runs a release that cannot forget a member; upgrade the nodes");
-            return Outcome::Failed(Failure::Refused(advice));
-        }
+        Ok(response) => response,
         Err(failure) => return Outcome::Failed(failure),
     };
     let Some((code, sentence)) = response.split_first() else {

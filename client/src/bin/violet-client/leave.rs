@@ -40,11 +40,7 @@ pub fn run(
     let (name, address) = (&server.name, server.address);
     if arguments.cancel {
         let advertised = advertised_address(&stats_of(&client.ask(address, Operation::GetStats)?));
-        if !operate(advertised.unwrap_or(address), &arguments.key.read(list)?, &[CANCEL_LEAVE])? {
-            return Err(Failure::Refused(format!(
-                "{name} runs a release that cannot cancel a leave; restart it instead"
-            )));
-        }
+        operate(advertised.unwrap_or(address), &arguments.key.read(list)?, &[CANCEL_LEAVE])?;
         return report.stays(name);
     }
     // Fetch the stats and the placement first: once the leave has begun, a timeout cannot tell a slow node from one
@@ -125,15 +121,16 @@ fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
     }
 }
 
-/// Whether the other members saw a crash rather than a completed leave. Older releases do not report the difference.
+/// Whether the other members saw a crash rather than a completed leave.
 fn has_failed(client: &mut Client, node: &Value, others: &[SocketAddr]) -> bool {
     let begun = Instant::now();
     while begun.elapsed() < CONFIRMED_WITHIN {
         let stats: Vec<_> =
             client.ask_each(others, Operation::GetStats).iter().flatten().map(stats_of).collect();
         let down = stats.iter().filter_map(|stats| stats["down"].as_array()).flatten();
+        // The ID tells the node from a dead member that had its address before.
         let verdicts: Vec<_> =
-            down.filter(|member| is_entry_of(member, node)).map(|member| &member["left"]).collect();
+            down.filter(|member| member["id"] == node["id"]).map(|member| &member["left"]).collect();
         if stats.is_empty() || verdicts.iter().any(|left| **left != false) {
             return false;
         }
@@ -143,17 +140,6 @@ fn has_failed(client: &mut Client, node: &Value, others: &[SocketAddr]) -> bool 
         std::thread::sleep(POLL_EVERY);
     }
     true
-}
-
-/// Whether an entry of a member's `down` list is about the node with these statistics, rather than a dead member that had
-/// its address before. Older releases report no IDs.
-fn is_entry_of(entry: &Value, node: &Value) -> bool {
-    let id = &entry["id"];
-    if id.is_string() && node["id"].is_string() {
-        return *id == node["id"];
-    }
-    let mut known_dead = node["down"].as_array().into_iter().flatten();
-    entry["address"] == node["address"] && !(id.is_string() && known_dead.any(|dead| dead["id"] == *id))
 }
 
 #[cfg(test)]
@@ -170,14 +156,5 @@ mod tests {
         let text =
             progress(&json!({ "memory": { "keys": 9 } }), &[], Some(([10, 0, 0, 1], 1).into())).unwrap();
         assert!(text.ends_with("9 keys; 10.0.0.1:1 does not answer, and is not counted"), "{text}");
-    }
-
-    #[test]
-    fn an_earlier_member_at_the_same_address_is_not_the_leaving_node() {
-        let entry = |id: Option<&str>| json!({ "address": "10.0.0.1:1", "id": id });
-        for node in [entry(Some("new")), json!({ "address": "10.0.0.1:1", "down": [entry(Some("old"))] })] {
-            let matches = [Some("new"), Some("old"), None].map(|id| is_entry_of(&entry(id), &node));
-            assert_eq!(matches, [true, false, true], "{node}");
-        }
     }
 }

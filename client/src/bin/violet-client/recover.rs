@@ -102,11 +102,6 @@ impl Target {
     fn ask(&self, accepts_loss: bool) -> Result<Result<Plan, String>, Failure> {
         let node = self.node;
         let response = ask_operator(node, &self.credential, &recovery::request(accepts_loss))?;
-        let response = response.ok_or_else(|| {
-            Failure::Refused(format!(
-                "{node} does not know the recover request; its release has no strict mode"
-            ))
-        })?;
         match Response::decode(&response) {
             Some(Response::Plan(plan)) => Ok(Ok(plan)),
             Some(Response::NotNow(reason)) => Ok(Err(format!("{node}: {reason}"))),

@@ -530,7 +530,7 @@ fn shown(
 ) -> Result<(String, Option<Field>), Error> {
     let number = |name, number: i32| (number.to_string(), Some((name, number.into())));
     Ok(match operation {
-        // Any answer is a sign of life; old servers answer that they do not know the command.
+        // Any answer is a sign of life; some course servers answer that they do not know the command.
         Operation::IsAlive => ("alive".into(), None),
         Operation::GetPid => number("pid", successful(address, reply, |reply| reply.pid)?),
         Operation::GetMembershipCount => {

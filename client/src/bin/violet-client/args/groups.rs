@@ -8,7 +8,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Item", "set add replace cas touch incr decr ttl"),
     ("Multi-key", "get-many put-many set-many remove-many batch scan"),
     ("Monitoring", "health top alive pid members list where stats hot slow follow"),
-    ("Cluster", "leave forget replicas activate recover shutdown wipeout"),
+    ("Cluster", "leave forget replicas recover shutdown wipeout"),
     ("Backup", "dump load snapshot verify restore"),
     ("Other", "print help"),
 ];

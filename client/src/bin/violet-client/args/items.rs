@@ -12,7 +12,7 @@ use super::KeyArguments;
 const TTL_DAYS_MAX: u64 = 3_650;
 const DAY_MS: u64 = 86_400_000;
 
-/// A command that needs record format 2.
+/// A command on an item.
 #[derive(Debug, Subcommand)]
 pub enum ItemCommand {
     /// Store a value of up to 1 MiB, with an optional TTL

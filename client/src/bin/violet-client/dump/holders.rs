@@ -1,6 +1,6 @@
 //! Tracks the processes that may hold a load's records, to tell whether restarts and failures can have lost one.
 //!
-//! A process that ends loses its log buffer, or all records if it has no data directory. Every release names its process
+//! A process that ends loses its log buffer, or all records if it has no data directory. A node names its process
 //! generation in the handshake. A record is safe if fewer nodes were interrupted than it had copies.
 
 use std::collections::BTreeSet;

@@ -79,7 +79,7 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
     run(cluster, &job, input)
 }
 
-/// Fails for a record that the cluster cannot store: several siblings in strict mode, or an item before activation.
+/// Fails for a record that the cluster cannot store: several siblings in strict mode, or an item while it takes none.
 pub fn check_storable(cluster: &Cluster<'_>, record: &Record) -> Result<(), String> {
     let has_several = || SiblingSet::decode(&record.value).is_none_or(|set| 1 < set.values().count());
     let problem = match record.form {
@@ -87,7 +87,7 @@ pub fn check_storable(cluster: &Cluster<'_>, record: &Record) -> Result<(), Stri
             "has siblings, which consistency=strict cannot store; put one value in the source cluster, or replace its line in a dump"
         }
         Form::Item if !cluster.accepts_items() => {
-            "is an item (it has a token, an expiry, a long key or a large value), which needs record format 2; run 'violet-client activate' first"
+            "is an item (it has a token, an expiry, a long key or a large value), which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate' first"
         }
         Form::Plain | Form::Siblings | Form::Item => return Ok(()),
     };

@@ -83,7 +83,6 @@ fn ask(cluster: &Cluster<'_>) -> impl FnMut(SocketAddr, &[u8]) -> io::Result<Vec
 /// Pins the logs under one layout, retrying while the cluster changes.
 fn pin(cluster: &Cluster<'_>, skipped: &[SocketAddr]) -> Result<Result<Snapshot, Setback>, Failure> {
     let is_transient = |error: &Error| match error {
-        Error::Io(error) => error.kind() != ErrorKind::Unsupported,
         Error::Refused(_, refusal) => !matches!(refusal, Refusal::NoLog | Refusal::HasBackups),
         Error::NoCompleteCopy(_) => skipped.is_empty(),
         _ => true,
@@ -167,7 +166,6 @@ fn failure(error: Error, arguments: &SnapshotArguments) -> Failure {
             Failure::Usage(format!("no snapshot was written: cannot write to {directory}: {error}"))
         }
         Error::Refused(..) => Failure::Refused(message),
-        Error::Io(error) if error.kind() == ErrorKind::Unsupported => Failure::Refused(message),
         _ => Failure::NotReached(format!("{message}. Run the same command again")),
     }
 }

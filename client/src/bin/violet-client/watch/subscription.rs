@@ -158,7 +158,7 @@ fn responsive(client: &mut Client, nodes: Vec<SocketAddr>) -> Vec<SocketAddr> {
     nodes.into_iter().zip(answers).filter_map(|(node, answer)| answer.map(|_| node)).collect()
 }
 
-/// Describes the events that are missing before this answer. Older nodes report none.
+/// Describes the events that are missing before this answer.
 fn gap(answer: &Value, is_first: bool) -> Option<String> {
     if answer["new"] == true && !is_first {
         return Some("missed events while this command was paused".to_owned());

@@ -22,7 +22,7 @@ pub struct Verified {
     manifest: Manifest,
     /// Kept open, so that the file that is read is the one that was verified.
     records: File,
-    /// Some record needs record format 2.
+    /// Some record is an item.
     pub has_items: bool,
 }
 
