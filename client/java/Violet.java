@@ -96,7 +96,7 @@ import javax.crypto.spec.SecretKeySpec;
  * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 250 bytes. Values have up to 1 MiB.
  *
  * <p>{@code get}, {@code put} and {@code remove} work on any server with keys of up to 32 bytes and values of up to
- * 10,000. Longer ones, TTLs, tokens and counters need record format 2. Conditional writes, {@code touch} and counters
+ * 10,000. Longer ones, TTLs, tokens and counters need Violet. Conditional writes, {@code touch} and counters
  * always fail on a key that {@code putWithContext} wrote.
  *
  * <p>A request without a reply is retried at other servers under the same ID, so that the cluster executes it once.
@@ -162,8 +162,6 @@ public final class Violet implements AutoCloseable {
     volatile boolean hasBatchReply;
     /** The last item command was understood, so a lone GET starts as one, which has room for longer values. */
     volatile boolean hasItems;
-    /** When item commands may be batched again. */
-    volatile long itemBatchesFromMs;
     /** When batches may be sent in pieces again. */
     volatile long piecesFromMs;
     /** When a plain GET may try a stream again, which needs item commands. */
@@ -1111,7 +1109,7 @@ public final class Violet implements AutoCloseable {
 
         /**
          * The "IP:PORT" of the members that did not answer. Behind a network partition they may have further keys.
-         * Absent if the node runs an earlier release, which does not tell.
+         * Absent if the reply does not tell.
          */
         public Optional<List<String>> unreachable() {
             return Optional.ofNullable(unreachable);
@@ -1487,7 +1485,7 @@ public final class Violet implements AutoCloseable {
         public static final int MALFORMED = 0x21;
         /** The stored item does not allow the command. */
         public static final int CONFLICT = 0x40;
-        /** The cluster has not activated record format 2, which items need. */
+        /** The cluster does not take items yet. */
         public static final int NOT_ACTIVATED = 0x41;
         /** The cluster does not allow scans. */
         public static final int SCAN_DISABLED = 0x42;
@@ -1516,7 +1514,7 @@ public final class Violet implements AutoCloseable {
                 return "conflict: the key has siblings, or a counter's value is not a number";
             }
             if (code == NOT_ACTIVATED) {
-                return "record format 2 is not active; run `violet-client activate`, or set format=2" + UNFOUNDED;
+                return "the cluster takes no items yet; upgrade its nodes, or run `violet-client activate`" + UNFOUNDED;
             }
             if (code == SCAN_DISABLED) {
                 return "scans are disabled; set scan=on" + UNFOUNDED;
@@ -2104,7 +2102,7 @@ public final class Violet implements AutoCloseable {
 
     /** What to ask a server. It is immutable. */
     private static final class Command {
-        /** The key of a scan that asks for the unreachable members. Earlier releases ignore it. */
+        /** The key of a scan that asks for the unreachable members. */
         private static final byte[] SCAN_REPORT_KEY = Bytes.utf8("unreachable");
 
         final int code;
@@ -2436,8 +2434,7 @@ public final class Violet implements AutoCloseable {
         private boolean isBatchable(Request request, long now) {
             return !request.isAlone && request.command.isBatchable() && !isExhausted(request, now)
                 && request.streamFailure == null
-                && client.batchesFromMs.get() <= now
-                && (request.command.code != Protocol.ITEM || client.itemBatchesFromMs <= now);
+                && client.batchesFromMs.get() <= now;
         }
 
         /** The bytes of entries in a batch or a piece. The seal is always allowed for, because a refusal may add it. */
@@ -2574,7 +2571,7 @@ public final class Violet implements AutoCloseable {
                     return;
                 }
             }
-            byte[] header = client.router.header(server, false);
+            byte[] header = client.router.header(server);
             if (header == null) {
                 return;
             }
@@ -2632,7 +2629,7 @@ public final class Violet implements AutoCloseable {
         }
 
         private void send(Inquiry inquiry) {
-            byte[] header = client.router.header(inquiry.server, inquiry.code == Protocol.IS_ALIVE);
+            byte[] header = client.router.header(inquiry.server);
             if (header == null) {
                 return;
             }
@@ -2783,7 +2780,7 @@ public final class Violet implements AutoCloseable {
             for (Server asked : first.servers) {
                 server = asked.address.equals(sender) ? asked : server;
             }
-            if (refusal.isFromOldNode && channel.encryption.hasSession(server.address, Clock.nowMs())) {
+            if (refusal.rejectsHello && channel.encryption.hasSession(server.address, Clock.nowMs())) {
                 // No hello awaits this answer.
                 return;
             }
@@ -2920,10 +2917,6 @@ public final class Violet implements AutoCloseable {
             }
             Request request = engine.pending.get(engine.requestId(reply));
             if (request == null) {
-                return false;
-            }
-            if (reply.status == Status.UNKNOWN_COMMAND && request.command.code == Protocol.ITEM) {
-                client.itemBatchesFromMs = Clock.nowMs() + Transports.FEATURE_RETRY_INTERVAL_MS;
                 return false;
             }
             onAnswer(request, reply);
@@ -3333,9 +3326,9 @@ public final class Violet implements AutoCloseable {
             if (reply == null || Protocol.isPlaintextRefusal(reply.status)) {
                 return reply;
             }
-            reply.isFromOldNode = reply.status == Status.UNKNOWN_COMMAND || Protocol.REFUSALS.containsKey(reply.status);
+            reply.rejectsHello = reply.status == Status.UNKNOWN_COMMAND || Protocol.REFUSALS.containsKey(reply.status);
             reply.status = Protocol.CANNOT_ENCRYPT;
-            return reply.isFromOldNode ? reply : null;
+            return reply.rejectsHello ? reply : null;
         }
     }
 
@@ -3675,8 +3668,7 @@ public final class Violet implements AutoCloseable {
 
         /** Gives a request its route and its ID. */
         private void prepare(Request request, List<Server> turns) {
-            if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1
-                    && client.itemBatchesFromMs <= request.call.startMs) {
+            if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1) {
                 request.askForItem();
             }
             request.servers = client.router.route(request.command, turns);
@@ -5135,7 +5127,7 @@ public final class Violet implements AutoCloseable {
     }
 
     /** The steps of opening a stream. Only a node with a client key asks for the proof, or takes an opening. */
-    private static enum Phase { CONNECTING, GREETING, PROVING, PROBING_MTU, READY }
+    private static enum Phase { CONNECTING, GREETING, PROVING, READY }
 
     /** Reads batch replies, and joins the entries that were cut into pieces. */
     static final class Pieces {
@@ -5375,7 +5367,7 @@ public final class Violet implements AutoCloseable {
             0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
             READ_ONLY_KEY, "the key is read-only (read-only-key-file or backup-key-file)",
             ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
-            CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
+            CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file");
 
         private Protocol() {}
 
@@ -5453,8 +5445,8 @@ public final class Violet implements AutoCloseable {
         final String server;
         /** It answers an item command, so the value starts with metadata. */
         boolean isItem;
-        /** It is the plaintext with which an older release answers a hello. */
-        boolean isFromOldNode;
+        /** It is the plaintext of a server that does not know the hello. */
+        boolean rejectsHello;
         /** It arrived in an encryption session. */
         boolean isAuthentic;
 
@@ -5609,7 +5601,7 @@ public final class Violet implements AutoCloseable {
                     && (command.code == Protocol.ITEM || command.code == Protocol.SCAN)) {
                 String feature =
                     command.code == Protocol.SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
-                throw new RefusedException(reply, "a node needs an upgrade to a newer release to support " + feature);
+                throw new RefusedException(reply, "the server does not support " + feature);
             }
             if (reply.status == Status.INVALID_VALUE && streamFailure != null) {
                 throw new RefusedException(reply, "the value is too large for a datagram, and " + streamFailure);
@@ -5667,8 +5659,8 @@ public final class Violet implements AutoCloseable {
      * Chooses servers for all engines of a client. It has no thread: its probes and placement requests leave beside
      * the datagrams of calls, and their replies are read by whichever call next uses that socket.
      *
-     * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. If the nodes
-     * are too old for tags, it is used only soon after a listed server has named it, or while none answers.
+     * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. Without a
+     * tag, only the listed servers are used.
      */
     static final class Router {
         /** The key of a GetPlacement that asks for the cluster's tag. */
@@ -5683,9 +5675,7 @@ public final class Violet implements AutoCloseable {
         private static final long INTERVAL_MS_MIN = 1_000;
         /** Between refreshes of the placement, and between probes of a member that never answers. */
         private static final long INTERVAL_MS_MAX = 30_000;
-        /** How long a table without a tag is trusted. It is refreshed after half that time. */
-        private static final long CONFIRMED_FOR_MS = 10_000;
-        /** A listed server counts as gone after so many timeouts or probes. One could be packet loss. */
+        /** A listed server counts as gone after so many lost placement requests. One could be packet loss. */
         private static final int GONE_AFTER_MISSES = 2;
         /** The bytes of the tag that end a stream's greeting. */
         private static final int GREETING_TAG_BYTES = 4;
@@ -5700,10 +5690,8 @@ public final class Violet implements AutoCloseable {
         private volatile Set<SocketAddress> usable = Set.of();
         /** Those that are not listed and have answered a probe. They stay while they are members, even if down. */
         private volatile List<Server> learned = List.of();
-        /** The header with the cluster's tag; empty without one. */
+        /** The header with the cluster's tag; empty until it is known. */
         private volatile byte[] tagHeader = Bytes.NO_BYTES;
-        /** Tests lower it. */
-        volatile long confirmedUntilMs;
         /** Until then only I/O threads send inquiries, and they do so even without calls. */
         volatile long discoveryEndMs;
         volatile long tickAtMs;
@@ -5753,30 +5741,23 @@ public final class Violet implements AutoCloseable {
             return known;
         }
 
-        /** What precedes a datagram to this server; null if it must get none. A probe is harmless anywhere. */
-        byte[] header(Server server, boolean isProbe) {
+        /** What precedes a datagram to this server; null if it must get none. */
+        byte[] header(Server server) {
             if (client.isListed(server)) {
                 return Bytes.NO_BYTES;
             }
             // A new tag is published after the old routes are dropped, so it must be read before them.
             byte[] header = tagHeader;
-            boolean isSafe = 0 < header.length || isProbe || Clock.nowMs() < confirmedUntilMs
-                || client.servers.stream().allMatch(this::isGone);
-            return isSafe && usable.contains(server.address) ? header : null;
-        }
-
-        private boolean isGone(Server server) {
-            Suspect suspect = suspects.get(server.address);
-            return suspect != null && GONE_AFTER_MISSES <= Math.max(suspect.timeouts, suspect.missedProbes);
+            return 0 < header.length && usable.contains(server.address) ? header : null;
         }
 
         boolean permits(Server server) {
-            return header(server, false) != null;
+            return header(server) != null;
         }
 
         /** Whether a stream with this greeting may carry requests. */
         boolean permits(Server server, byte[] greeting) {
-            byte[] header = header(server, false);
+            byte[] header = header(server);
             return header != null && (header.length == 0
                 || ByteBuffer.wrap(header, Protocol.TAG_MAGIC.length, GREETING_TAG_BYTES)
                     .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
@@ -5856,19 +5837,21 @@ public final class Violet implements AutoCloseable {
         }
 
         void suspect(Server server, String cause) {
-            if (countTimeout(server) == 1) {
+            if (noteTimeout(server)) {
                 client.log.debug("server " + server.name + " is suspected: " + cause);
             }
         }
 
-        private synchronized int countTimeout(Server server) {
+        /** Returns whether it is the first timeout of this suspect. */
+        private synchronized boolean noteTimeout(Server server) {
             long now = Clock.nowMs();
             Suspect suspect = suspects.computeIfAbsent(server.address, address -> new Suspect(server, now + TICK_MS));
-            if (suspect.timeouts == 0 && placement != null) {
+            boolean isFirst = !suspect.hasTimedOut;
+            if (isFirst && placement != null) {
                 fetchAtMs = Math.min(fetchAtMs, now + INTERVAL_MS_MIN);
             }
-            suspect.timeouts = Math.min(suspect.timeouts + 1, GONE_AFTER_MISSES);
-            return suspect.timeouts;
+            suspect.hasTimedOut = true;
+            return isFirst;
         }
 
         void trust(Server server) {
@@ -5965,18 +5948,16 @@ public final class Violet implements AutoCloseable {
         private void onTag(Inquiry inquiry, Reply reply) {
             boolean hasTag = reply.status == Status.SUCCESS && reply.value.length == Long.BYTES;
             boolean isForgotten = !client.isListed(inquiry.server) && !usable.contains(inquiry.server.address);
-            if (isForgotten || !hasTag && reply.status != Status.MALFORMED) {
+            if (isForgotten || !hasTag) {
                 return;
             }
-            byte[] header = !hasTag ? Bytes.NO_BYTES
-                : ByteBuffer.allocate(Protocol.TAG_HEADER_BYTES)
-                    .put(Protocol.TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
+            byte[] header = ByteBuffer.allocate(Protocol.TAG_HEADER_BYTES)
+                .put(Protocol.TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
             if (!Arrays.equals(header, tagHeader)) {
                 if (client.isListed(inquiry.server)) {
                     install(null);
                 }
                 download.table.reset();
-                confirmedUntilMs = 0;
                 tagHeader = header;
             }
             source = inquiry;
@@ -5985,10 +5966,7 @@ public final class Violet implements AutoCloseable {
 
         private void onTable(Placement table) {
             install(table);
-            // The replies may have waited in a socket, so the time of the question counts.
-            confirmedUntilMs = client.isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
-            boolean expires = tagHeader.length == 0 && !client.listedAddresses.containsAll(usable);
-            fetchAtMs = Clock.nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
+            fetchAtMs = Clock.nowMs() + INTERVAL_MS_MAX;
             source = null;
         }
 
@@ -6074,8 +6052,6 @@ public final class Violet implements AutoCloseable {
 
     /** One server of the list. */
     static final class Server {
-        /** It has answered the MTU probe of a stream. */
-        volatile boolean passesFullSegments;
         final String name;
         final InetSocketAddress address;
 
@@ -6422,9 +6398,6 @@ public final class Violet implements AutoCloseable {
         static final int CHUNK_BYTES = 128 << 10;
         /** Linux doubles it. */
         private static final int SEND_BUFFER_BYTES_MAX = 128 << 10;
-        /** Fills a jumbo frame, and fits TCP's initial window. */
-        private static final int MTU_PROBE_BYTES = 9_000;
-        private static final byte UNKNOWN_VERB = -1;
         static final String CLOSED = "the connection was closed";
         /** Far below the 49 days after which a request's start limit would overflow. */
         static final long AGE_MS_MAX = 86_400_000;
@@ -6611,7 +6584,7 @@ public final class Violet implements AutoCloseable {
                 input = null;
             }
             // The reply to the opening is the last plaintext.
-            boolean isEncrypted = cipher != null && (phase == Phase.READY || phase == Phase.PROBING_MTU);
+            boolean isEncrypted = cipher != null && phase == Phase.READY;
             if (inputBytes != Integer.BYTES) {
                 inputBytes = Integer.BYTES;
                 return isEncrypted ? cipher.decrypt(Bytes.take(message, message.remaining())) : message;
@@ -6646,17 +6619,6 @@ public final class Violet implements AutoCloseable {
             cipher = new StreamCipher(secret, greeting, Bytes.randomBytes(NONCE_BYTES));
             phase = Phase.PROVING;
             queue(ByteBuffer.wrap(cipher.opening), null);
-        }
-
-        /**
-         * Sends a long request that the node rejects. Java cannot set TCP_MAXSEG, and nodes before 0.4.0 announce no
-         * limit, so the path may drop full segments. A write that found this out could no longer move to datagrams.
-         */
-        void probeMtu() {
-            byte[] command = new byte[(int) Math.min(MTU_PROBE_BYTES, valueBytesMax)];
-            Arrays.fill(command, UNKNOWN_VERB);
-            phase = Phase.PROBING_MTU;
-            queue(encode(new byte[Protocol.ID_BYTES], greetedAtMs, command), null);
         }
 
         /** Appends a request to the output. */
@@ -7182,14 +7144,6 @@ public final class Violet implements AutoCloseable {
                 // The other requests have an alternative, or may have executed on another stream.
                 throw new ProtocolException(Replies.answered("it", status));
             }
-            if (stream.lane.traffic.isWrite() && client.transports.needsMtuProbe(stream.server)) {
-                stream.probeMtu();
-            } else {
-                onOpened(stream);
-            }
-        }
-
-        private void onOpened(Stream stream) {
             stream.phase = Phase.READY;
             client.transports.openingMs = Clock.nowMs() - stream.openedAtMs;
             // The greeting takes two round trips.
@@ -7209,10 +7163,6 @@ public final class Violet implements AutoCloseable {
             Request request = engine.pending.get(engine.requestId(reply));
             if (stream.phase == Phase.PROVING) {
                 onHandshakeEnd(stream, reply.status);
-                return;
-            } else if (stream.phase == Phase.PROBING_MTU) {
-                stream.server.passesFullSegments = true;
-                onOpened(stream);
                 return;
             }
             stream.unanswered.poll();
@@ -7385,7 +7335,7 @@ public final class Violet implements AutoCloseable {
     private static final class Suspect {
         final Server server;
         volatile int missedProbes;
-        volatile int timeouts;
+        boolean hasTimedOut;
         long probeAtMs;
 
         Suspect(Server server, long probeAtMs) {
@@ -7583,7 +7533,7 @@ public final class Violet implements AutoCloseable {
         static final int NETWORK_DATAGRAM_BYTES = 1_232;
         /** Below macOS's default limit of 9,216 bytes. */
         private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
-        /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
+        /** How long to avoid batches or streams after a server lacked them. It may be starting. */
         static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
         /** The longest value of an item that uses pieces while there is no stream. */
         static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
@@ -7600,8 +7550,6 @@ public final class Violet implements AutoCloseable {
         private final Violet client;
         /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
         long openingMsMax = 100;
-        /** Whether streams probe the MTU even on loopback. Tests set it. */
-        boolean probesLoopback;
         /** How long the last stream took to open. */
         volatile long openingMs;
         private volatile long narrowUntilMs;
@@ -7698,10 +7646,6 @@ public final class Violet implements AutoCloseable {
         boolean isNear(Server server) {
             return Distances.isLoopback(server)
                 || client.timeouts.distanceMs() <= NEAR_MS_MAX && !client.router.distances.differ();
-        }
-
-        boolean needsMtuProbe(Server server) {
-            return !server.passesFullSegments && (!client.isLoopback || probesLoopback);
         }
 
         boolean usesStreams(Call call) {

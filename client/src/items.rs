@@ -1,6 +1,6 @@
 //! Item calls of the blocking [`Client`]: long keys, expiry, conditional writes and counters.
 //!
-//! They need record format 2, and share their keys with [`Client::put`] and [`Client::get`]. Routing,
+//! They share their keys with [`Client::put`] and [`Client::get`]. Routing,
 //! failover and access control are those of other calls, but a request keeps its ID after an overload reply, so that a counter
 //! never steps twice. A TTL is rounded up to whole milliseconds, and `None` means that the item does not expire.
 //!

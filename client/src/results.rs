@@ -182,7 +182,7 @@ pub struct ScanPage {
     pub keys: Vec<Vec<u8>>,
     /// Where to continue; empty after the last page.
     pub cursor: Vec<u8>,
-    /// Only for [`crate::Command::ScanWithReport`], and not from nodes of earlier releases.
+    /// Only for [`crate::Command::ScanWithReport`].
     pub report: Option<scan::Report>,
 }
 

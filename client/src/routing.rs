@@ -59,7 +59,7 @@ impl ZeroHop {
     #[must_use]
     pub fn is_due(&self, now: Duration) -> bool {
         let wait = if self.is_doubted || self.placement.is_none() { self.pause } else { AGE_MAX };
-        self.is_older(now, wait)
+        self.asked_at.is_none_or(|asked_at| asked_at + wait <= now)
     }
 
     /// Records a successful fetch.
@@ -83,11 +83,6 @@ impl ZeroHop {
     /// Returns whether the placement is marked stale, and clears the mark.
     pub(crate) fn take_doubt(&mut self) -> bool {
         std::mem::take(&mut self.is_doubted)
-    }
-
-    /// Whether the last fetch ended at least this long ago.
-    pub(crate) fn is_older(&self, now: Duration, age: Duration) -> bool {
-        self.asked_at.is_none_or(|asked_at| asked_at + age <= now)
     }
 
     fn note_asked(&mut self, now: Duration, is_news: bool) {

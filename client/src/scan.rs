@@ -25,7 +25,7 @@ impl Client {
 
 impl Scan<'_> {
     /// The members that the pages so far could not reach. If they are running behind a network partition, they may have further
-    /// keys. `None` if that is unknown, because a node of an earlier release has answered. Iterate with `by_ref` to call it afterwards.
+    /// keys. `None` if a page had no such report. Iterate with `by_ref` to call it afterwards.
     #[must_use]
     pub fn unreachable(&self) -> Option<&[SocketAddr]> {
         self.progress.unreachable()

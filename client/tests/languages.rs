@@ -40,7 +40,6 @@ fn nodes(folder: &Path) -> Command {
     let key = folder.join("client.key");
     fs::write(&key, "a key for the language tests\n").expect("the folder is writable");
     cluster.arg("--set").arg(format!("client-key-file={}", key.display()));
-    cluster.args(["--set", "format=2"]);
     cluster
 }
 

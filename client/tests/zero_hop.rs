@@ -9,6 +9,8 @@ use violet_client::wire::cluster::{ClusterTag, TAG_OFFSET};
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::{Client, Format, Operation, RetryPolicy, Status, Value};
 
+const TAG: ClusterTag = ClusterTag([7; 8]);
+
 /// The next server has its turn soon, and the last one all the time that it needs.
 fn policy() -> RetryPolicy {
     let waits = [Duration::from_millis(20), Duration::from_secs(30)];
@@ -19,13 +21,13 @@ fn client(servers: &[SocketAddr]) -> Client {
     Client::new(servers.to_vec()).unwrap().with_policy(policy()).with_zero_hop()
 }
 
-/// Answers with the table of these members, which hold everything, the first of them first. They have no tag.
+/// Answers with the table of these members, which hold everything, the first of them first.
 fn tell(server: &Server, request: &Received, members: &[SocketAddr]) {
     let Operation::GetPlacement { offset } = request.operation() else {
         panic!("asked for {:?}", request.operation())
     };
     if offset == TAG_OFFSET {
-        return server.answer(request, Status::Malformed);
+        return server.answer_value(request, &TAG.0, 0);
     }
     let count = members.len();
     let shape = TableShape { members: count as u16, replicas: count as u8, partitions_log2: 0 };
@@ -37,17 +39,20 @@ fn tell(server: &Server, request: &Received, members: &[SocketAddr]) {
 }
 
 /// Answers the requests for the table, and then that for the tag.
-fn introduce(server: &Server, members: &[SocketAddr], tag: Option<&'static ClusterTag>) {
+fn introduce(server: &Server, members: &[SocketAddr]) {
     loop {
         let request = server.receive();
-        match (request.operation(), tag) {
-            (Operation::GetPlacement { offset: TAG_OFFSET }, Some(tag)) => {
-                return server.answer_value(&request, &tag.0, 0);
-            }
-            (Operation::GetPlacement { offset: TAG_OFFSET }, None) => return tell(server, &request, members),
-            _ => tell(server, &request, members),
+        tell(server, &request, members);
+        if request.operation() == (Operation::GetPlacement { offset: TAG_OFFSET }) {
+            return;
         }
     }
+}
+
+/// The next request at an unlisted member, without the tag that it must have.
+fn tagged(member: &Server) -> Received {
+    let request = member.receive();
+    Received { bytes: request.bytes.strip_prefix(&TAG.header()).unwrap().into(), ..request }
 }
 
 /// The next request that is not for the table; those are answered, as often as they come.
@@ -68,8 +73,8 @@ fn item_commands_go_to_the_coordinator() {
     let policy = RetryPolicy::once(Duration::from_secs(30));
     let mut client = client(&[listed.address()]).with_policy(policy).without_second_server();
     let script = Script::play(move || {
-        introduce(&listed, &members, None);
-        (0..8).for_each(|_| coordinator.answer_item(&coordinator.receive(), b"1"));
+        introduce(&listed, &members);
+        (0..8).for_each(|_| coordinator.answer_item(&tagged(&coordinator), b"1"));
     });
     (0..8).for_each(|_| assert_eq!(client.increment(&[1; 250], 1, None, None).unwrap(), 1));
     script.end();
@@ -82,13 +87,13 @@ fn writes_go_where_the_table_says() {
         let members = [holder.address()];
         let mut client = client(&[listed.address()]).with_format(format);
         let script = Script::play(move || {
-            introduce(&listed, &members, None);
+            introduce(&listed, &members);
             for _ in 0..3 {
-                let request = holder.receive();
+                let request = tagged(&holder);
                 assert!(matches!(request.operation(), Operation::Put { .. }));
                 holder.answer(&request, Status::Success);
             }
-            let request = holder.receive();
+            let request = tagged(&holder);
             assert!(matches!(request.operation(), Operation::Get { .. }));
             holder.answer(&request, Status::NoSuchKey);
         });
@@ -108,7 +113,7 @@ fn when_the_first_replica_is_silent_the_next_is_asked_the_same() {
     let mut client = client(&[members[1]]);
     let script = Script::play(move || {
         let request = next(&second, |server, request| tell(server, request, &members));
-        let unheard = silent.receive();
+        let unheard = tagged(&silent);
         assert_eq!(request.bytes, unheard.bytes, "the id and all else are the same");
         second.answer(&request, Status::Success);
         // The next write begins at the member that answered.
@@ -158,7 +163,7 @@ fn without_a_second_server_only_the_first_replica_is_asked() {
     let policy = RetryPolicy { waits: waits.to_vec(), ..RetryPolicy::default() };
     let mut client = client(&[members[1]]).with_policy(policy).without_second_server();
     let script = Script::play(move || {
-        introduce(&second, &members, None);
+        introduce(&second, &members);
         assert_eq!(silent.receive().bytes, silent.receive().bytes);
     });
     client.put(b"key", b"value", 0).unwrap_err();
@@ -171,13 +176,13 @@ fn many_keys_go_to_their_holder_in_one_datagram() {
     let members = [holder.address()];
     let mut client = client(&[listed.address()]);
     let script = Script::play(move || {
-        introduce(&listed, &members, None);
-        let batch = holder.receive();
+        introduce(&listed, &members);
+        let batch = tagged(&holder);
         assert_eq!(batch.operation(), Operation::Unknown(wire::batch::COMMAND));
         // From then on each comes alone, to the same member.
         holder.answer(&batch, Status::UnknownCommand);
         for _ in 0..2 {
-            holder.answer(&holder.receive(), Status::NoSuchKey);
+            holder.answer(&tagged(&holder), Status::NoSuchKey);
         }
     });
     assert!(client.get_many(&[b"a", b"b"]).into_iter().all(|found| found.unwrap().is_none()));
@@ -186,17 +191,14 @@ fn many_keys_go_to_their_holder_in_one_datagram() {
 
 #[test]
 fn a_write_leaves_an_unlisted_member_that_refuses_its_tag_or_client() {
-    const TAG: ClusterTag = ClusterTag([7; 8]);
     // The long key makes an item command, which runs on the pipeline.
     for (key_bytes, refuses_tag) in [(1, true), (1, false), (33, true), (33, false)] {
         let (foreign, listed) = (Server::open(), Server::open());
         let members = [foreign.address(), listed.address()];
         let mut client = client(&members[1..]).with_policy(RetryPolicy::once(Duration::from_secs(60)));
         let script = Script::play(move || {
-            introduce(&listed, &members, Some(&TAG));
-            let tagged = foreign.receive();
-            let first =
-                Received { bytes: tagged.bytes.strip_prefix(&TAG.header()).unwrap().into(), ..tagged };
+            introduce(&listed, &members);
+            let first = tagged(&foreign);
             match refuses_tag {
                 true => foreign.send(&first, &TAG.refusal()),
                 false => foreign.answer(&first, violet_client::Refusal::WrongClientKey.status()),

@@ -64,7 +64,7 @@ impl Client {
         self.pipeline = Some(AssertUnwindSafe(pipeline));
     }
 
-    /// Brings the placement up to date for an exchange. Returns whether its members may come before the listed servers.
+    /// Brings the placement up to date for an exchange. Returns whether the pipeline has one.
     pub(crate) fn refresh_placement(&mut self) -> Result<bool, Error> {
         if let (Some(known), Some(pipeline)) = (&mut self.zero_hop, &mut self.pipeline)
             && known.take_doubt()
@@ -76,7 +76,7 @@ impl Client {
             self.fetch_if_due(&mut pipeline);
             self.keep_pipeline(pipeline);
         }
-        Ok(self.pipeline.as_ref().is_some_and(|pipeline| pipeline.engine.router.trusts_members(self.now())))
+        Ok(self.pipeline.as_ref().is_some_and(|pipeline| pipeline.engine.router.placement().is_some()))
     }
 
     fn fetch_if_due(&self, pipeline: &mut Pipeline) {

@@ -1,6 +1,6 @@
 //! Replication, capacity, clock and request health, as the members report it in their stats.
 //!
-//! Older nodes report none of these fields. An absent field is unknown: it is null in JSON and raises no warning.
+//! An absent field is unknown: it is null in JSON and raises no warning.
 
 mod access;
 mod fallbacks;
@@ -66,7 +66,7 @@ struct Report {
     has_wan_slow_start: bool,
     unready: Option<String>,
     fallbacks: Vec<&'static str>,
-    /// It lacks receipts for an absent or older member, or has pruned values without them.
+    /// It lacks receipts for an absent member, or has pruned values without them.
     prunes_by_contact: bool,
     is_disk_full: bool,
     has_refused_space: bool,
@@ -186,11 +186,10 @@ impl Health {
         self.reported(|report| report.clock_offset_ms).map(i64::unsigned_abs).max()
     }
 
-    /// A member's live bytes and capacity. For an older node these are its used bytes and budget.
+    /// A member's live bytes and capacity.
     #[must_use]
     pub fn fill_bytes(&self, member: &Member) -> Option<(u64, u64)> {
-        let figures = member.figures.as_ref()?;
-        Some(self.report(member).fill.unwrap_or((figures.memory_used_bytes, figures.memory_budget_bytes)))
+        self.reports.get(&member.address)?.fill
     }
 
     /// The sum of [`Self::fill_bytes`] over the members that answered.

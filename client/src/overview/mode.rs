@@ -14,7 +14,7 @@ pub(super) struct Mode {
 }
 
 impl Mode {
-    /// `None` for older nodes, which do not report it.
+    /// `None` if the statistics lack it.
     pub(super) fn parse(stats: &Value) -> Option<Self> {
         let mode = &stats["mode"];
         Some(Self {

@@ -105,7 +105,7 @@ pub struct Voter {
 }
 
 impl Strict {
-    /// Reads a member's stats. `None` in the default mode and for older nodes.
+    /// Reads a member's stats. `None` in the default mode.
     #[must_use]
     pub fn parse(stats: &Value) -> Option<Self> {
         let strict = &stats["strict"];

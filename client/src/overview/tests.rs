@@ -96,14 +96,13 @@ fn mixed_versions_get_a_note_and_no_warning() {
     let of = |version: &str| answer(0, |stats| stats["version"] = version.into());
     let refusal = Some(Answer { stats: String::new(), after: None });
     for (other, note) in [
-        (of("0.4.0"), None),
+        (of("0.7.0"), None),
         (refusal, None),
         (None, None),
-        (of("0.5.0"), Some("mixed versions: 0.4.0 on 10.0.0.1:1; 0.5.0 on 10.0.0.1:2")),
-        (well(0), Some("mixed versions: 0.4.0 on 10.0.0.1:1; an older release on 10.0.0.1:2")),
+        (of("0.8.0"), Some("mixed versions: 0.7.0 on 10.0.0.1:1; 0.8.0 on 10.0.0.1:2")),
     ] {
         let mut sheet = Sheet::default();
-        sheet.add(at(1), address(1), vec![(listed(1, true), of("0.4.0")), (listed(2, true), other)]);
+        sheet.add(at(1), address(1), vec![(listed(1, true), of("0.7.0")), (listed(2, true), other)]);
         assert_eq!(sheet.health().version_note().as_deref(), note);
         assert!(note.is_none() || sheet.health().warnings().is_empty());
     }
@@ -191,14 +190,14 @@ fn what_a_member_says_of_itself_is_its_state() {
 }
 
 #[test]
-fn answers_of_other_releases_and_of_other_programs_are_taken_as_they_are() {
-    let old = |stats: &mut Value| {
+fn partial_answers_and_those_of_other_programs_are_taken_as_they_are() {
+    let partial = |stats: &mut Value| {
         let stats = stats.as_object_mut().expect("an object");
         ["site", "down", "placement"].iter().for_each(|name| assert!(stats.remove(*name).is_some()));
     };
     let text = |stats: &str| Some(Answer { stats: stats.to_owned(), after: None });
     let told = vec![
-        (listed(1, true), answer(0, old)),
+        (listed(1, true), answer(0, partial)),
         (listed(2, true), text("no JSON")),
         (listed(3, true), text("{\"memory\": [], \"down\": 7, \"site\": {}}")),
     ];
@@ -317,14 +316,14 @@ fn missing_copies_unsettle_the_cluster_and_orphans_only_warn() {
 }
 
 #[test]
-fn older_nodes_have_unknown_health_and_count_with_their_used_bytes() {
-    let old = health_json(&[json!({})]);
+fn absent_fields_are_unknown_and_count_in_no_total() {
+    let bare = health_json(&[json!({})]);
     for field in ["under_replicated_partitions", "memory_live_bytes", "failover_fits", "clock_within_limit"] {
-        assert_eq!([old.get(field), old["members"][0].get(field)], [Some(&Value::Null); 2], "{field}");
+        assert_eq!([bare.get(field), bare["members"][0].get(field)], [Some(&Value::Null); 2], "{field}");
     }
     let mixed = health_json(&[json!({}), json!({ "memory": { "live_bytes": 5, "capacity_bytes": 80 } })]);
     let totals = ["memory_live_bytes", "memory_capacity_bytes", "memory_used_bytes"].map(|name| &mixed[name]);
-    assert_eq!(totals, [30, 180, 50]);
+    assert_eq!(totals, [5, 80, 50]);
     assert_eq!(mixed["warnings"], json!([]));
 }
 
@@ -375,8 +374,9 @@ fn traffic_json(members: &[[(Value, Value); 2]]) -> Value {
     let mut object = Value::Null;
     for poll in 0..2 {
         let member = |(number, polls): (u16, &[(Value, Value); 2])| {
-            let change =
-                |stats: &mut Value| (stats["ledger"]["lost"], stats["latency_log2_ns"]) = polls[poll].clone();
+            let change = |stats: &mut Value| {
+                (stats["ledger"]["lost"], stats["latencies_log2_ns"]["get"]) = polls[poll].clone()
+            };
             (listed(number, true), answer(0, change))
         };
         let cluster = sheet.add(at(2 * poll as u64), address(1), (1..).zip(members).map(member).collect());
@@ -392,12 +392,12 @@ fn timed(counts: &[u64]) -> (Value, Value) {
 
 #[test]
 fn latency_covers_the_requests_between_two_polls_on_all_members_that_report_it() {
-    let old = (json!({}), Value::Null);
+    let unreported = (json!({}), Value::Null);
     let restarted = [timed(&[0, 0, 0, 0, 9]), timed(&[0, 0, 0, 5])];
     let members = [
         [timed(&[0, 500]), timed(&[98, 500])],
         [timed(&[]), timed(&[0, 0, 2])],
-        [old.clone(), old],
+        [unreported.clone(), unreported],
         restarted,
     ];
     let object = traffic_json(&members);
@@ -430,7 +430,7 @@ fn handshakes_and_duplicates_are_not_errors() {
 }
 
 #[test]
-fn a_version_is_shortened_and_unknown_for_older_nodes() {
+fn a_version_is_shortened_and_unknown_if_absent() {
     let long = |stats: &mut Value| stats["version"] = "9".repeat(500).into();
     let mut sheet = Sheet::default();
     let cluster =

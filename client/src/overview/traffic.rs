@@ -1,7 +1,6 @@
 //! Latency, errors and cache activity, from the change in each member's counters between two polls.
 //!
-//! Latency is what a client waits for: writes count until their commit, and reads until their reply. Nodes of the previous
-//! release report only the time until they forward a request, and older ones nothing.
+//! Latency is what a client waits for: writes count until their commit, and reads until their reply.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -42,8 +41,7 @@ type Buckets = [u64; BUCKETS_MAX];
 /// The counts that are subtracted between polls and summed over members.
 #[derive(Clone, Debug, PartialEq)]
 struct Counts {
-    /// Read latency in the node that received the request. For an older node with a single histogram, it covers all
-    /// requests.
+    /// Read latency in the node that received the request.
     received: Buckets,
     remote_reads: Buckets,
     commits: Buckets,
@@ -91,7 +89,7 @@ impl Counts {
         let buckets = |list: &Value| std::array::from_fn(|bit| list[bit].as_u64().unwrap_or(0));
         let all = &stats["latencies_log2_ns"];
         Self {
-            received: buckets(if all.is_object() { &all["get"] } else { &stats["latency_log2_ns"] }),
+            received: buckets(&all["get"]),
             remote_reads: buckets(&all["remote_read"]),
             commits: buckets(&all["commit"]),
             fsyncs: buckets(&all["fsync"]),

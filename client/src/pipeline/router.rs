@@ -133,7 +133,7 @@ impl Router {
 
     /// Whether operations go to their replicas rather than to any listed server.
     pub(super) fn is_routing(&self) -> bool {
-        !self.members.is_empty() && !self.prefers_listed() && !self.discovery.has_expired
+        !self.members.is_empty() && !self.prefers_listed()
     }
 
     /// Whether unlisted members serve only for failover.
@@ -141,23 +141,19 @@ impl Router {
         self.is_single && !self.is_zero_hop
     }
 
-    /// The server of a member, if it may get operations.
+    /// The server of a member, if it is up.
     #[inline]
     fn member(&self, member: u16) -> Option<usize> {
-        self.members[usize::from(member)].filter(|&server| self.is_usable(server))
+        self.members[usize::from(member)]
     }
 
     fn is_preferred(&self, server: usize) -> bool {
         !self.prefers_listed() || self.is_listed(server)
     }
 
-    /// The live members outside the list that may get operations.
+    /// The live members outside the list.
     fn unlisted(&self) -> impl Iterator<Item = usize> + Clone {
-        self.members
-            .iter()
-            .flatten()
-            .copied()
-            .filter(|&server| !self.is_listed(server) && self.is_usable(server))
+        self.members.iter().flatten().copied().filter(|&server| !self.is_listed(server))
     }
 
     pub(super) fn has_several(&self) -> bool {

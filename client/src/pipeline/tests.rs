@@ -41,7 +41,7 @@ fn order_and_at_most_once_hold_under_loss_duplication_reordering_overload_and_a_
         let format = [Format::Raw, Format::Protobuf][seed % 2];
         let mut world =
             World::new(5, Options { format, window: [3, 100, 1_024][seed % 3], ..Options::default() });
-        world.cluster.dialect = [Dialect::Current, Dialect::Old][seed / 6 % 2];
+        world.cluster.dialect = [Dialect::Current, Dialect::Basic][seed / 6 % 2];
         (world.cluster.random, world.cluster.overload_percent, world.fault_percent) = (seed as u64, 10, 4);
         world.run(700, 300, 200);
         world.dead.push(node(1 + seed as u8 % 5));
@@ -81,8 +81,8 @@ fn batches_go_to_coordinators_stay_full_and_fit_the_mtu() {
 }
 
 #[test]
-fn a_pipeline_is_one_batch_and_falls_back_at_once_for_an_old_node() {
-    for (dialect, batches) in [(Dialect::Current, 1), (Dialect::Old, 8)] {
+fn a_pipeline_is_one_batch_and_falls_back_at_once_if_pieces_are_refused() {
+    for (dialect, batches) in [(Dialect::Current, 1), (Dialect::Basic, 8)] {
         let mut world = routed(1);
         (world.cluster.dialect, world.cluster.batches) = (dialect, 0);
         (0..16).for_each(|key| world.submit(put(&[key], &[key; 500])));
@@ -105,20 +105,6 @@ fn loopback_batches_are_large_unless_configured() {
         let mut datagrams = Datagrams::default();
         engine.transmit(Duration::ZERO, Flush::All, &mut datagrams);
         assert_eq!(datagrams.iter().count(), expected);
-    }
-}
-
-#[test]
-fn reads_shrink_for_a_node_that_does_not_split_replies() {
-    let mut world = routed(1);
-    world.cluster.dialect = Dialect::Old;
-    world.submit(put(b"key", &[1; 200]));
-    world.check();
-    for fits in [false, true] {
-        world.longest_reply = 0;
-        (0..100).for_each(|_| world.submit(Command::Get(b"key")));
-        world.check();
-        assert_eq!(world.longest_reply <= NETWORK_DATAGRAM_BYTES, fits);
     }
 }
 

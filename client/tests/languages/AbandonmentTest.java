@@ -39,7 +39,7 @@ import java.util.concurrent.locks.LockSupport;
  * results, and an upload that was abandoned halfway must never execute. VIOLET_SEED repeats the choices of a run,
  * though not its thread schedule.
  *
- * <pre>violet cluster --set format=2 -- java AbandonmentTest [key_file=PATH] [encrypt=true] [seconds=N]</pre>
+ * <pre>violet cluster -- java AbandonmentTest [key_file=PATH] [encrypt=true] [seconds=N]</pre>
  */
 final class AbandonmentTest {
     /** More than the engines that blocking calls can have. */

@@ -41,7 +41,7 @@ import java.util.stream.Collectors;
  * Tests of the encryption in java/Violet.java. Vectors and scripted nodes need nothing. The rest runs inside
  *
  * <pre>
- * violet cluster --nodes 3 --dir DIR --set format=2 --set client-encryption=require \
+ * violet cluster --nodes 3 --dir DIR --set client-encryption=require \
  *     --set client-key-file=DIR/client.key --set read-only-key-file=DIR/read-only.key -- java EncryptionTest
  * </pre>
  */
@@ -172,7 +172,7 @@ final class EncryptionTest {
             try (Relay node = new Relay(null); Violet violet = node.client(patient().clientKey(KEY).encrypt(true))) {
                 node.answer = hello -> List.of(reply(hello, 0, bytes("forged")), reply(hello, code, COOKIE));
                 refused(0x39, "cannot encrypt", () -> violet.get(PLANTED));
-                refused(0x39, "newer release", () -> violet.async().put(PLANTED, bytes(PLANTED)).join());
+                refused(0x39, "cannot encrypt", () -> violet.async().put(PLANTED, bytes(PLANTED)).join());
                 refused(0x39, "no client-key-file", () -> violet.getMany(PLANTED + 1, PLANTED + 2));
                 refused(0x39, "cannot encrypt", () -> violet.scan(PLANTED).iterator().hasNext());
                 equal(node.checkWire(), 0);

@@ -58,7 +58,7 @@ import java.util.zip.CRC32;
  * java -cp /tmp/classes VioletTest ../vectors.txt
  * </pre>
  *
- * <p>Vectors and scripted servers need nothing. Inside {@code violet cluster --set format=2} a real cluster is asked,
+ * <p>Vectors and scripted servers need nothing. Inside {@code violet cluster} a real cluster is asked,
  * too, and its first node is killed.
  */
 final class VioletTest {
@@ -116,7 +116,6 @@ final class VioletTest {
         tests.put("a stalled stream fails over, and its late reply counts", VioletTest::streamFailover);
         tests.put("a stream limits values and pipelined requests", VioletTest::streamLimits);
         tests.put("without streams, only what fits a datagram is sent", VioletTest::noStreams);
-        tests.put("items go alone to a node that rejects them in batches", VioletTest::noItemsInBatches);
         tests.put("a scan follows its cursor, and its errors name the cause", VioletTest::scans);
         tests.put("the pages of a scan name the unreachable members", VioletTest::scanReports);
         tests.put("interrupts and close end a call", VioletTest::interruptions);
@@ -138,7 +137,6 @@ final class VioletTest {
         tests.put("long values use streams, where reads pass writes and bulk", VioletTest::longValues);
         tests.put("a read with a lost piece moves to a stream, and back if that lacks items", VioletTest::movedReads);
         tests.put("a silent stream is replaced if it was reused, and a read leaves a fresh one", VioletTest::silentStreams);
-        tests.put("writes use datagrams until a stream has passed full segments", VioletTest::mtuProbes);
         tests.put("lengths are predicted by key, and else by trend", VioletTest::predictions);
         tests.put("reads and small calls pass a full window", VioletTest::fullWindows);
         tests.put("a key's backlog is merged, with the results of call order", VioletTest::merges);
@@ -147,7 +145,7 @@ final class VioletTest {
         tests.put("silent sockets are replaced, and few are kept", VioletTest::sockets);
         tests.put("a retried put goes in pieces, and whole for course servers", VioletTest::narrowPuts);
         tests.put("learned members get the tag, and their refusals fail over", VioletTest::tags);
-        tests.put("without a tag, routes expire unless the listed servers are gone", VioletTest::expiredRoutes);
+        tests.put("without a tag, only listed servers are used", VioletTest::untagged);
         tests.put("calls after a pause wait briefly for an expired lookup", VioletTest::expiredNames);
         tests.put("the first write after a name has moved avoids the old members", VioletTest::movedClusters);
         tests.put("a cancelled write leaves its batch and its merged write", VioletTest::unsentWrites);
@@ -1165,10 +1163,11 @@ final class VioletTest {
         return page.array();
     }
 
-    /** Answers an inquiry as a node with this tag does, or as an older one if that is null. */
+    /** Answers an inquiry as a node with this tag does. If that is null, it refuses to tell one. */
     private static List<byte[]> describe(byte[] inquiry, byte[] tag, Server... members) {
         boolean asksForTag = ByteBuffer.wrap(inquiry).getInt(inquiry.length - 13) == -1;
-        return List.of(reply(inquiry, asksForTag && tag == null ? 0x21 : 0, asksForTag ? tag : placement(members), null));
+        int code = asksForTag && tag == null ? 0x21 : 0;
+        return List.of(reply(unsealed(inquiry), code, asksForTag ? tag : placement(members), null));
     }
 
     private static void tags() throws Exception {
@@ -1199,19 +1198,16 @@ final class VioletTest {
         return new Violet.Server("", (java.net.InetSocketAddress) server.socket.getLocalSocketAddress());
     }
 
-    private static void expiredRoutes() throws Exception {
+    private static void untagged() throws Exception {
         try (Server listed = new Server(one -> List.of(reply(one, "listed")));
-                Server member = new Server(one -> List.of(reply(one, "member")));
-                Violet violet = new Violet(listed.address())) {
-            listed.onInquiry = one -> describe(one, null, member, listed);
-            member.onInquiry = listed.onInquiry;
-            eventually(() -> text(violet.get("key")).get().equals("member"));
-            eventually(() -> {
-                violet.router.confirmedUntilMs = 0;
-                return text(violet.get("key")).get().equals("listed") && !violet.router.permits(serverOf(member));
-            });
-            listed.socket.close();
-            equal(text(violet.get("key")).get(), "member");
+                Server member = new Server(one -> List.of()); Violet violet = new Violet(listed.address())) {
+            AtomicInteger inquiries = new AtomicInteger();
+            listed.onInquiry = one -> {
+                inquiries.incrementAndGet();
+                return describe(one, null, member, listed);
+            };
+            eventually(() -> violet.remove("key") && 1 < inquiries.get());
+            equal(List.of(violet.router.permits(serverOf(member)), member.received.size()), List.of(false, 0));
         }
     }
 
@@ -1299,7 +1295,7 @@ final class VioletTest {
         try (Server listed = new Server(one -> List.of(reply(one, "listed")));
                 Server member = new Server(one -> List.of(reply(one, "member")));
                 Violet violet = new Violet(List.of(listed.address(), member.address()), patient().datagramBytes(512))) {
-            listed.onInquiry = one -> describe(one, null, member, listed);
+            listed.onInquiry = one -> describe(one, unhex("07*8"), member, listed);
             member.onInquiry = listed.onInquiry;
             eventually(() -> numbers(40).stream().allMatch(key -> text(violet.get(key)).get().equals("member")));
             violet.transports.openingMsMax = PATIENT.toMillis();
@@ -1375,7 +1371,7 @@ final class VioletTest {
 
     private static void routing() throws Exception {
         try (Server listed = new Server(one -> List.of(reply(one, "listed")));
-                Server member = new Server(one -> List.of(reply(one, "member")));
+                Server member = new Server(one -> List.of(reply(unsealed(one), "member")));
                 Violet violet = new Violet(listed.address()); Violet behindNat = new Violet(listed.address())) {
             AtomicInteger fetches = new AtomicInteger();
             AtomicInteger probes = new AtomicInteger();
@@ -1385,17 +1381,17 @@ final class VioletTest {
             };
             listed.onInquiry = one -> {
                 fetches.incrementAndGet();
-                return describe(one, null, member);
+                return describe(one, unhex("07*8"), member);
             };
             eventually(() -> behindNat.remove("key") && 0 < fetches.get());
             numbers(100).forEach(behindNat::remove);
             equal(probes.get(), 0);
 
-            listed.onInquiry = one -> describe(one, null, member, listed);
+            listed.onInquiry = one -> describe(one, unhex("07*8"), member, listed);
             eventually(() -> violet.remove("key") && 0 < probes.get());
             numbers(100).forEach(violet::remove);
             equal(member.received.size(), 0);
-            member.onInquiry = one -> List.of(reply(one, ""));
+            member.onInquiry = one -> List.of(reply(unsealed(one), ""));
             eventually(() -> text(violet.get("key")).get().equals("member"));
             member.socket.close();
             equal(text(violet.get("key")).get(), "listed");
@@ -1404,13 +1400,13 @@ final class VioletTest {
 
     private static void learnedMembers() throws Exception {
         try (Server listed = new Server(VioletTest::storingBatches);
-                Server member = new Server(one -> List.of(reply(one, 0, unhex("00 0161"), null)));
+                Server member = new Server(one -> List.of(reply(unsealed(one), 0, unhex("00 0161"), null)));
                 Violet violet = new Violet(listed.address())) {
             List<Integer> inquiries = new CopyOnWriteArrayList<>();
-            listed.onInquiry = one -> describe(one, null, member, listed);
+            listed.onInquiry = one -> describe(one, unhex("07*8"), member, listed);
             member.onInquiry = one -> {
-                inquiries.add(command(one));
-                return describe(one, null, member);
+                inquiries.add(command(unsealed(one)));
+                return describe(one, unhex("07*8"), member);
             };
             // One call is enough to learn the members.
             violet.removeMany(numbers(64));
@@ -1743,28 +1739,6 @@ final class VioletTest {
         }
     }
 
-    private static void mtuProbes() throws Exception {
-        try (Server server = new Server(new Joiner(VioletTest::storingBatches));
-                Violet violet = streaming(server, PATIENT)) {
-            violet.transports.probesLoopback = true;
-            Future<Long> token = violet.async().set("key", filler(3_000));
-            try (Socket stream = greet(server, 0, 1 << 20)) {
-                ByteBuffer probe = nextRequest(stream);
-                equal(List.of(probe.capacity(), (int) probe.get(20)), List.of(9_020, -1));
-                violet.transports.openingMsMax = 0;
-                violet.async().set("impatient", filler(3_000)).get();
-                equal(List.of(commands(server).get(0), stream.getInputStream().available()), List.of(0x2e, 0));
-                respond(stream, probe, 5);
-                nextRequest(stream);
-            }
-            // The server needs no second probe.
-            try (Socket stream = greet(server, 0, 1 << 20)) {
-                respond(stream, nextRequest(stream), 0);
-                equal(token.get(), 5L);
-            }
-        }
-    }
-
     private static void predictions() {
         Violet.Lengths lengths = new Violet.Lengths();
         lengths.onRead(0x10001, 10, false);
@@ -1957,20 +1931,6 @@ final class VioletTest {
             // The first two have limited-read IDs.
             equal(server.received.stream().map(one -> command(one) + " " + id(one).startsWith("[-11, 86, 82, 101"))
                 .collect(Collectors.toList()), List.of("2 true", "43 true", "43 false"));
-        }
-    }
-
-    private static void noItemsInBatches() throws Exception {
-        Function<byte[], List<byte[]>> script = request -> {
-            ByteArrayOutputStream value = new ByteArrayOutputStream();
-            List<byte[]> requests = batched(request);
-            requests.forEach(one -> add(value, requests.indexOf(one), reply(one, 5, null, null)));
-            return requests.isEmpty() ? storing(request) : List.of(reply(request, 0, value.toByteArray(), null));
-        };
-        try (Server server = new Server(script); Violet violet = new Violet(server.address(), PATIENT)) {
-            violet.setMany(Map.of("a", "", "b", ""), PATIENT);
-            violet.setMany(Map.of("a", "", "b", ""), PATIENT);
-            equal(server.received.size(), 1 + 2 + 2);
         }
     }
 

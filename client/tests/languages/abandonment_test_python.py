@@ -1,6 +1,6 @@
 """Cancels, interrupts and stalls calls at random points, beside other calls of the same client, on real nodes.
 
-Usage: violet cluster --set format=2 -- python3 abandonment_test_python.py [key_file=PATH] [encrypt=true] [seconds=N]
+Usage: violet cluster -- python3 abandonment_test_python.py [key_file=PATH] [encrypt=true] [seconds=N]
 
 No other call may fail or see a wrong value, no abandoned upload may be completed, and nothing may stay borrowed.
 VIOLET_SEED fixes the calls and the points, but not the schedule of the threads.

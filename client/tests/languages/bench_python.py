@@ -97,7 +97,7 @@ def main():
         parser.error("hiredis is installed; use an environment without it")
     address = f"127.0.0.1:{given.port}"
     with (
-        running(given.violet, "serve", f"--listen={address}", "--format=2"),
+        running(given.violet, "serve", f"--listen={address}"),
         running(given.redis, "--bind", "127.0.0.1", "--port", str(given.port + 1), "--save", ""),
         violet.Client(address) as ours,
         redis.Redis("127.0.0.1", given.port + 1) as theirs,

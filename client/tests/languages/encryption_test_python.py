@@ -1,6 +1,6 @@
 """Encryption in violet.py: `violet cluster … -- python3 -m unittest encryption_test_python`.
 
-It needs `cryptography`. The nodes have client-encryption=require, format=2, and `client.key` and `read-only.key` beside
+It needs `cryptography`. The nodes have client-encryption=require, and `client.key` and `read-only.key` beside
 their server list. Without nodes, only the scripted tests run.
 """
 
@@ -266,11 +266,9 @@ class Streams(Case):
         return client
 
     def test_a_node_that_cannot_encrypt_gets_no_request(self):
-        # One has no client key, and one takes the opening for a request that is too long.
-        for hello in (greeting(0), greeting(0x31) + struct.pack("<I16xB", 17, 0x21)):
-            node = StreamNode(self, hello=hello)
-            self.assert_refused(0x39, "cannot encrypt", self.client(node).set, "k", LARGE)
-            self.assertEqual(node.frames + node.udp.received, [])
+        node = StreamNode(self, hello=greeting(0))
+        self.assert_refused(0x39, "cannot encrypt", self.client(node).set, "k", LARGE)
+        self.assertEqual(node.frames + node.udp.received, [])
 
     def test_a_bad_response_ends_the_stream_and_the_write_is_retried(self):
         attacks = {

@@ -32,7 +32,7 @@ def succeed(datagram):
 
 
 def without_pieces(datagram):
-    """The script of a node of an earlier release."""
+    """The script of a server that refuses pieces."""
     return [reply(datagram, 5)] if fields(datagram)[1] == 0x2E else succeed(datagram)
 
 
@@ -106,7 +106,7 @@ class Socket:
 class Network:
     """Replaces the client's clock and sockets, and refuses TCP. `nodes` has a script per port; others are silent.
 
-    A node has the cluster tag that `tags` gives its port, or else `TAG`. An empty one makes it an older node.
+    A node has the cluster tag that `tags` gives its port, or else `TAG`. With an empty one it knows no tags.
     """
 
     def __init__(self, test, nodes):

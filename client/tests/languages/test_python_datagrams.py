@@ -221,17 +221,6 @@ class Commands(unittest.TestCase):
         client.put("k", bytes(10_001))
         self.assertEqual([sent.command for sent in network.sent], [1, 2, 3] + [violet._ITEM] * 4)
 
-    def test_a_node_without_batched_items_gets_them_alone(self):
-        def script(request):
-            refusals = [reply(one, 5) for one in batched(request) or []]
-            return [batch_reply(request, enumerate(refusals))] if refusals else succeed(request)
-
-        network = Network(self, {1: script})
-        client = violet.Client(ONE)
-        self.assertEqual(client.get_many(["a" * 40, "b" * 40]), [b"v", b"v"])
-        self.assertEqual(client.set_many({"a": "", "b": ""}), [7, 7])
-        self.assertEqual([sent.command for sent in network.sent], [violet._BATCH] + [violet._ITEM] * 4)
-
     def test_a_long_value_is_read_as_an_item_in_overlapping_pieces(self):
         def script(request):
             if fields(request)[1] == violet._GET:

@@ -14,9 +14,8 @@ KEY = b"\0"
 
 
 class Datagrams(unittest.TestCase):
-    def start(self, tag: bytes = TAG, **options: int) -> None:
+    def start(self, **options: int) -> None:
         self.network = Network(self, dict.fromkeys([1, 2], Joiner(member_of(1, 2))))
-        self.network.tags = {1: tag, 2: tag}
         self.client = violet.Client(ONE, **options)
         self.assertEqual(self.puts(100)[-1], 2)
 
@@ -45,24 +44,18 @@ class Datagrams(unittest.TestCase):
             self.network.tags[2] = TAG
             self.assertEqual(self.puts(5, pause=0.5)[-1], 2)
 
-    def test_no_address_is_learned_without_an_answer_about_the_tag(self) -> None:
-        self.network, self.client = Network(self, {1: member_of(1, 2), 2: succeed}), violet.Client(ONE)
-        self.network.tags[1] = b"short"
-        self.puts(200)
-        self.assertEqual({sent.port for sent in self.network.sent}, {1})
+    def test_no_address_is_learned_without_a_tag(self) -> None:
+        for tag in (b"short", b""):
+            self.network, self.client = Network(self, {1: member_of(1, 2), 2: succeed}), violet.Client(ONE)
+            self.network.tags[1] = tag
+            self.puts(200)
+            self.assertEqual({sent.port for sent in self.network.sent}, {1})
 
     def test_the_listed_server_decides_which_cluster_is_meant(self) -> None:
         self.start()
         self.network.tags[1] = b"replaced"
         self.puts(40, pause=1)
         self.assertEqual(set(self.puts(10)), {1})
-
-    def test_routes_without_a_tag_expire_unless_they_are_confirmed_or_needed(self) -> None:
-        self.start(tag=b"")
-        self.assertEqual(set(self.puts(100, pause=0.5)), {2})
-        self.assertEqual(self.puts(1, pause=violet._UNTAGGED_TRUST), [1])
-        del self.network.nodes[1]
-        self.assertEqual(self.puts(3, pause=60), [1, 1, 2, 2, 2])
 
     def test_a_member_that_refuses_access_fails_no_call_while_another_answers(self) -> None:
         self.start()

@@ -1,6 +1,6 @@
 """Tests of python/violet.py and proto/violet.proto. languages.rs runs them; by hand: python3 test_violet.py
 
-Vectors and scripted servers need nothing. `violet cluster --set format=2 … -- python3 test_violet.py` asks a real
+Vectors and scripted servers need nothing. `violet cluster … -- python3 test_violet.py` asks a real
 cluster, too, and kills its first node.
 """
 

@@ -41,7 +41,7 @@ pub const OVERHEAD_BYTES_MAX: usize = 320;
 pub const KEPT_MAX: Duration = Duration::from_secs(120);
 /// A node closes a stream after one of its keys has encrypted this much, a quarter of what TLS libraries allow.
 pub const KEY_BYTES_MAX: u64 = 64 << 30;
-/// A node closes a stream whose handshake, request or reply makes no progress for this long. Version 0.2.0 also closes idle ones then.
+/// A node closes a stream whose handshake, request or reply makes no progress for this long.
 pub const IDLE_MAX: Duration = Duration::from_secs(10);
 /// A write executes at most once if all its attempts must start within this time after the first was sent. The node retries too,
 /// which uses the rest of the reply window.

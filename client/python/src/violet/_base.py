@@ -57,7 +57,6 @@ from ._constants import (
     _SMALL_READS,
     _SMALL_WRITES,
     _TURN_BYTES,
-    _UNTAGGED_TRUST,
     _WINDOW_BYTES_MAX,
     _WRITES,
 )
@@ -130,8 +129,8 @@ class _BaseClient:
         self._may_hold = self._has_names or fail_fast
         # When batches may be tried next; never if the servers reject them.
         self._batches_from = -math.inf
-        # The same for item commands in batches, for pieces, and for streams where IP fragments would do.
-        self._item_batches_from = self._pieces_from = self._streams_from = -math.inf
+        # The same for pieces, and for streams where IP fragments would do.
+        self._pieces_from = self._streams_from = -math.inf
         # The cluster has answered an item command, so `get` starts with one, which can return a longer value.
         self._has_items = False
         # It has answered a batch, if only late, or replied in pieces.
@@ -314,11 +313,7 @@ class _BaseClient:
         address, router = server.address, self._router
         if address in self._listed:
             return True
-        if router is None or address not in router.addresses or address in router.unproven:
-            return False
-        if router.tag or (address in router.confirmed and time.perf_counter() < router.confirmed_at + _UNTAGGED_TRUST):
-            return True
-        return all(listed in self._silent for listed in self._listed)
+        return router is not None and address in router.addresses and address not in router.unproven
 
     def _tag_for(self, server: "_Server") -> bytes:
         """The cluster tag that a server must have; empty if any will do."""

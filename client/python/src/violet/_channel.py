@@ -276,7 +276,7 @@ class _EncryptedChannel(_Channel):
             datagram = datagram[17:] if code[0] == _ENCRYPTION_REQUIRED else b""
         reply = _decode_reply(datagram, _sender_name(sender))
         if reply is not None and reply.status in (Status.UNKNOWN_COMMAND, _SOURCE_UNVERIFIED, _CLIENT_KEY_REQUIRED):
-            # An older node answers a hello like this.
+            # A server that does not know the hello answers like this.
             return None if self.current(sender, time.perf_counter()) else reply._replace(status=_CANNOT_ENCRYPT)
         return reply if reply is not None and reply.status in _REFUSALS else _decode_wrong_cluster(datagram)
 

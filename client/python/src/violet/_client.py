@@ -62,7 +62,7 @@ class Client(_BaseClient):
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 250 bytes, and a value up to 1 MiB.
 
     `get`, `put`, `remove` and their `_many` forms work on any server with keys of up to 32 bytes and values of up to
-    10,000. Longer ones and the item methods need record format 2. A `ttl` is seconds or a timedelta, and None means no
+    10,000. Longer ones and the item methods need Violet. A `ttl` is seconds or a timedelta, and None means no
     expiry. `flags` are 32 bits stored with the value, as in memcached. Conditional writes, `touch` and counters always
     fail on a key that `put_with_context` wrote.
 

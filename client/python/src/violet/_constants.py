@@ -57,7 +57,7 @@ _UNPACED_CALLS_MAX = 64
 # Beyond so many calls on a stream, each adds these seconds between the checks of those that do not watch its socket.
 _POLLING_CALLS_MAX, _POLL_INTERVAL_PER_CALL = 32, 0.002
 
-# The shortest first timeout. An older node relays its reply only to a second copy that comes at least 80 ms later.
+# The shortest first timeout.
 _FIRST_WAIT_MIN = 0.09
 # The bounds of later timeouts, and the most that measured round trips can ask for.
 _WAIT_MIN, _WAIT_MAX, _RTT_TIMEOUT_MAX = 0.05, 2.0, 1.0
@@ -111,8 +111,6 @@ _ROUTINE_MEMBERS = 8
 _ROUTE_AFTER_REQUESTS = 64
 # Seconds until the placement is fetched again, after a success and otherwise.
 _PLACEMENT_INTERVAL, _PLACEMENT_RETRY_INTERVAL = 30.0, 5.0
-# Seconds for which a listed server's placement vouches for the other members, in a cluster without a tag.
-_UNTAGGED_TRUST = 10.0
 # 4,096 members, and 65,536 partitions with 16 replicas.
 _PLACEMENT_BYTES_MAX = 8 + 4_096 * 19 + (32 << 16)
 # BLAKE3 in Python costs as much as several hops, so a long key is hashed only after so many single calls.
@@ -190,7 +188,7 @@ _SMALL_READS, _GUESSED_READS, _READS, _BULK_READS, _SMALL_WRITES, _HOT_WRITES, _
 _PUT, _GET, _REMOVE, _BATCH, _BATCH_PIECE = 1, 2, 3, 0x29, 0x2E
 _PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
 _IS_ALIVE, _GET_PLACEMENT, _SCAN, _HELLO = 6, 0x28, 0x2C, 0x2D
-# The key of a scan that asks for the unreachable members. Earlier releases ignore it.
+# The key of a scan that asks for the unreachable members.
 _SCAN_REPORT_KEY = b"unreachable"
 _ID_BYTES = 16
 _DATAGRAM_BYTES_MAX = 65_507
@@ -295,14 +293,14 @@ _REFUSALS = {
     0x36: "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
     _READ_ONLY: "the key is read-only",
     _ENCRYPTION_REQUIRED: "encryption is required (client-encryption=require); pass encrypt=True, or --encrypt",
-    _CANNOT_ENCRYPT: "the node cannot encrypt: it has no client-key-file, or runs a release without encryption",
+    _CANNOT_ENCRYPT: "the node cannot encrypt: it has no client-key-file",
 }
 
 _UNFOUNDED = ". If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect"
 _EXPLANATIONS = {
     **_REFUSALS,
     CONFLICT: "conflict: the key has siblings, or a counter's value is not a number",
-    NOT_ACTIVATED: "record format 2 is not active; run `violet-client activate`, or set format=2" + _UNFOUNDED,
+    NOT_ACTIVATED: "the cluster takes no items yet; upgrade its nodes, or run `violet-client activate`" + _UNFOUNDED,
     SCAN_DISABLED: "scans are not allowed; set scan=on on the nodes" + _UNFOUNDED,
     SCAN_INCOMPLETE: "the scan cannot be completed, because some keys may be on no reachable node",
 }

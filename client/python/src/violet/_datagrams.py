@@ -456,9 +456,7 @@ class _Call:
         return selected
 
     def is_batchable(self, request: _Request, now: float) -> bool:
-        if request.is_alone or request.is_streamed or request.send_by < now:
-            return False
-        return request.command != _ITEM or self.client._item_batches_from <= now
+        return not (request.is_alone or request.is_streamed or request.send_by < now)
 
     def batch_requests_max(self) -> int:
         return min(_BATCH_REQUESTS_MAX, min(_BATCH_BYTES_MAX, self.window_bytes) // max(self.reply_bytes, 1))
@@ -838,9 +836,6 @@ class _Call:
                 self.has_batch_reply, self.client._batches_from = True, -math.inf
                 if reply.status == Status.OVERLOAD:
                     self.on_overload(request, reply)
-                elif reply.status == Status.UNKNOWN_COMMAND and request.command == _ITEM:
-                    # The node takes item commands only alone. This one counts as omitted.
-                    self.client._item_batches_from = time.perf_counter() + _BATCH_RETRY_INTERVAL
                 else:
                     self.on_answer(request, reply)
         if self.has_write and flight is not None and not flight.requests[0].batch_timeouts:
@@ -1121,7 +1116,7 @@ class _ReadCall(_Call):
             if self.engine is not None and not self.engine.may_send(self):
                 return
             count = min(self.batch_requests_max(), len(self.keys) - self.next_place)
-            if 1 < count and max(self.client._batches_from, self.client._item_batches_from) <= time.perf_counter():
+            if 1 < count and self.client._batches_from <= time.perf_counter():
                 self.launch_group(count)
             else:
                 self.queue_keys(_BATCH_REQUESTS_MAX)

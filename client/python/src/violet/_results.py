@@ -76,7 +76,7 @@ class ScanPage(NamedTuple):
     """A part of a scan, which may have no keys.
 
     `unreachable` has the "IP:PORT" of the members that did not answer. Behind a network partition they may have
-    further keys. It is None if the node runs an earlier release, which does not tell.
+    further keys. It is None if the reply does not tell.
     """
 
     keys: List[bytes]
@@ -151,7 +151,7 @@ class ScanIncomplete(Refused):
 
 class _ScanUnknown(Refused):
     def __str__(self) -> str:
-        return super().__str__() + "; a node of the cluster has no scan, so upgrade it"
+        return super().__str__() + "; the server has no scan"
 
 
 class NumberLost(VioletError):

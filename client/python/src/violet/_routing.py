@@ -135,9 +135,7 @@ class _Download:
         self.server, self.started_at = server, now
         # What each unanswered request asks for, by its ID.
         self.offsets: Dict[bytes, int] = {}
-        # Empty if the cluster has none.
-        self.tag: Optional[bytes] = None
-        self.version = self.table = b""
+        self.tag = self.version = self.table = b""
         self.table_bytes = self.challenges = 0
         self.has_members = False
 
@@ -151,11 +149,9 @@ class _Download:
         """Takes the tag or the next page. Returns False if the reply has neither."""
         value = reply.value or b""
         if asked == _CLUSTER_TAG_OFFSET:
-            if reply.status == Status.MALFORMED:
-                self.tag = b""
-            elif reply.status == Status.SUCCESS and len(value) == _CLUSTER_TAG_BYTES:
+            if reply.status == Status.SUCCESS and len(value) == _CLUSTER_TAG_BYTES:
                 self.tag = value
-            return self.tag is not None
+            return bool(self.tag)
         if reply.status != Status.SUCCESS or len(value) <= 16:
             return False
         version, table_bytes, offset = struct.unpack_from("<8sII", value)
@@ -322,12 +318,9 @@ class _Router:
         self.members: List[_Server] = []
         self.addresses: Set[Any] = set()
         self.unproven: Set[Any] = set()
-        # The tag of that cluster; empty if its nodes are too old. And how often an address has refused it.
+        # The tag of that cluster, and how often an address has refused it.
         self.tag = b""
         self.wrong_clusters = 0
-        # The addresses that a listed server last called alive, and when it was asked.
-        self.confirmed: Set[Any] = set()
-        self.confirmed_at = -math.inf
         # The version and bytes of the last complete placement.
         self.version = self.table = b""
 
@@ -478,7 +471,7 @@ class _Router:
                 download.request(client, channel, offset)
         elif not download.add(offset, reply) or not client._may_use(download.server):
             download.offsets.clear()
-        elif not download.offsets and download.tag is not None:
+        elif not download.offsets and download.tag:
             self.on_page(client, channel, download)
         if not download.offsets:
             channel.download = None
@@ -493,22 +486,18 @@ class _Router:
         if len(download.table) < download.table_bytes:
             return download.request(client, channel, len(download.table))
         self.version, self.table = download.version, download.table
-        if self.tag or self.addresses <= client._listed:
-            self.fetch_from = download.started_at + _PLACEMENT_INTERVAL
+        self.fetch_from = download.started_at + _PLACEMENT_INTERVAL
         with contextlib.suppress(ValueError, struct.error):
             self.placement = _Placement(download.table, client._servers) if 1 < len(self.members) else None
 
     def on_members(
         self, client: _BaseClient, download: _Download, reported: List[Tuple[Optional[_Server], bool]]
     ) -> None:
-        download.has_members, tag = True, download.tag or b""
-        if download.server.address in client._listed:
-            if tag != self.tag:
-                self.learn([], client)
-                self.placement, self.version = None, b""
-            self.confirmed = {member.address for member, is_alive in reported if member and is_alive}
-            self.confirmed_at = download.started_at
-        self.tag = tag
+        download.has_members = True
+        if download.server.address in client._listed and download.tag != self.tag:
+            self.learn([], client)
+            self.placement, self.version = None, b""
+        self.tag = download.tag
         self.learn(reported, client)
 
     def on_wrong_cluster(self, client: _BaseClient, address: Any) -> None:

@@ -686,8 +686,7 @@ class _Stream:
         if not _ID_BYTES < length <= _STREAM_REPLY_BYTES_MAX:
             raise OSError(errno.EPROTO, "malformed reply")
         if code != Status.SUCCESS:
-            # An older node takes the opening for a request of excessive length.
-            raise self.refusal(_CANNOT_ENCRYPT if code == Status.MALFORMED and self.secret is not None else code)
+            raise self.refusal(code)
         end = start + 4 + length
         self.is_ready = end <= len(data)
         return (end, end + _REPLY_HEAD_BYTES) if self.is_ready else (start, end)
@@ -1478,7 +1477,7 @@ class _Streams(_StreamUser):
         if reply.status not in _FINAL and self.is_optional(request):
             # Datagrams have the fallbacks for a read, such as a plain GET where there are no items.
             if reply.status == NOT_ACTIVATED:
-                self.client._link.avoid_streams(now, "record format 2 is not active")
+                self.client._link.avoid_streams(now, "the cluster takes no items yet")
             request.prefers_stream = False
             self.give_back(request)
         elif reply.status == _TOO_LATE:

@@ -211,7 +211,7 @@ def _decode_common(datagram: bytes, server: str) -> Optional[_Reply]:
 
 
 def _decode_wrong_cluster(datagram: bytes) -> Optional[_Reply]:
-    """The refusal of a tag, with the header as its ID. An older node gives it another code, and 0x2a is an echo."""
+    """The refusal of a tag, with the header as its ID. A course server gives it another code, and 0x2a is an echo."""
     if datagram.startswith(_CLUSTER_MAGIC) and datagram[_ID_BYTES : _ID_BYTES + 1] not in (b"", b"\x2a"):
         return _Reply(datagram[:_ID_BYTES], _WRONG_CLUSTER)
     return None

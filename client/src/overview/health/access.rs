@@ -147,13 +147,6 @@ impl Health {
         for warning in BTreeSet::from_iter(self.accesses().flat_map(|access| &access.warnings)) {
             notes.push(format!("on {}: {warning}", self.those(|access| access.warnings.contains(warning))));
         }
-        if self.accesses().flat_map(Access::locks).any(|(_, is_set)| is_set == Some(true)) {
-            let older = self
-                .affected(|report| (report.access.is_none() && !report.lacks_statistics).then(String::new));
-            notes.extend(older.map(|members| {
-                format!("releases before 0.3.0 do not report their access settings: {members}")
-            }));
-        }
         notes.extend(self.certificates(true).map(|members| format!("renew the certificates on {members}")));
         notes
     }
@@ -233,7 +226,6 @@ mod tests {
             differing(&[], "admin-commands", ["open", "key"]),
             differing(&[], "memcached", ["login", "open"]),
             differing(&["a"], "client-encryption", ["accept", "require"]),
-            [keyed(&["a"]), Value::Null],
             [dated(true), dated(false)],
             [json!({ "settings": {}, "warnings": ["weak"], "reload_error": "half" }), Value::Null],
         ];
@@ -246,7 +238,6 @@ mod tests {
             [open-member] members that lack the access control of the others: n1 (no admin-commands=key) | the access setting admin-commands differs: key on n2; open on n1
             [open-member] members that lack the access control of the others: n2 (no memcached-auth-file) | the access setting memcached differs: login on n1; open on n2
             the access setting client-encryption differs: accept on n1; require on n2
-            releases before 0.3.0 do not report their access settings: n2
             [certificate] invalid certificates on: n2 (dates) | renew the certificates on n1 (dates)
             [reload-failed] changed TLS or auth files are not fully in force on: n1 (half) | on n1: weak
         "#]].assert_eq(&verdicts.map(verdict).concat());

@@ -34,8 +34,8 @@ impl Health {
     pub fn pruning_note(&self) -> Option<String> {
         let members = self.affected(|report| report.prunes_by_contact.then(String::new))?;
         Some(format!(
-            "pruning falls back to contact times on {members}, because a member ran 0.3.0 or older, or receipts were \
-             dropped for their age; a long absence can bring back deleted keys"
+            "pruning falls back to contact times on {members}, because a member has data of 0.3.0 or older, or receipts \
+             were dropped for their age; a long absence can bring back deleted keys"
         ))
     }
 }

@@ -2,23 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use super::{Health, Report};
+use super::Health;
 
 impl Health {
     /// Names the members of each version, if there are several.
     #[must_use]
     pub fn version_note(&self) -> Option<String> {
-        let versions: BTreeSet<&str> = self.reports.values().filter_map(version_of).collect();
+        let versions: BTreeSet<&str> =
+            self.reports.values().filter_map(|report| report.version.as_deref()).collect();
         let group = |version: &str| {
-            let members = self.affected(|report| (version_of(report)? == version).then(String::new))?;
+            let members =
+                self.affected(|report| (report.version.as_deref()? == version).then(String::new))?;
             Some(format!("{version} on {members}"))
         };
         let groups: Vec<String> = versions.into_iter().filter_map(group).collect();
         (1 < groups.len()).then(|| format!("mixed versions: {}", groups.join("; ")))
     }
-}
-
-/// Complete statistics without a version come from a release that did not report it. A refused poll says nothing.
-fn version_of(report: &Report) -> Option<&str> {
-    report.version.as_deref().or((!report.lacks_statistics).then_some("an older release"))
 }

@@ -61,9 +61,7 @@ impl Engine {
         let command = self.stream_commands.remove(&sequence).expect("it is queued once");
         let is_tcp_attempt = transport == Transport::Datagram;
         let first = match self.slots[index].server {
-            server if is_tcp_attempt && self.router.is_usable(server) && self.router.is_known(server) => {
-                server
-            }
+            server if is_tcp_attempt && self.router.is_known(server) => server,
             _ => self.stream_server(hash, kind),
         };
         self.note_asked(first);

@@ -35,16 +35,13 @@ impl Path {
 }
 
 impl Engine {
-    /// Updates the time-dependent state: whether the path is narrow or lossy, the breaker, and the expiry of the placement.
+    /// Updates the time-dependent state: whether the path is narrow or lossy, and the breaker.
     #[inline]
     pub(in crate::pipeline) fn advance(&mut self, now: Duration) {
         self.router.is_narrow = now < self.path.narrow_until;
         self.tcp_attempts.now = now;
         if self.options.fail_fast {
             self.advance_breaker(now);
-        }
-        if self.router.expire(now) {
-            (0..self.links.len()).for_each(|server| self.reroute(server));
         }
     }
 

@@ -1,7 +1,6 @@
-//! Downloads the placement and the [cluster tag](crate::wire::cluster), and decides whether unlisted members may be used.
+//! Downloads the placement and the [cluster tag](crate::wire::cluster), which requests to unlisted members carry.
 //!
-//! Invariant: a table with unlisted members is installed only together with the same server's answer about the tag. Without a tag,
-//! those members are used only soon after a listed server has confirmed them, or while no listed server answers.
+//! Invariant: a table with unlisted members is installed only together with the same server's tag.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,17 +16,11 @@ use crate::wire::cluster::{ClusterTag, TAG_OFFSET};
 use crate::wire::placement::Page;
 use crate::wire::{Operation, Status};
 
-/// How long a table without a tag stays valid. It is fetched again after half of that.
-const CONFIRMED_FOR: Duration = Duration::from_secs(10);
-
 #[derive(Debug, Default)]
 pub(super) struct Discovery {
     pub(super) fetch: Option<Fetch>,
     fetches: usize,
     tag: Option<ClusterTag>,
-    /// When the placement expires. Set only if it has unlisted members but no cluster tag.
-    expires_at: Option<Duration>,
-    pub(super) has_expired: bool,
     /// Counts the changes of the list, the table and the tag.
     pub(super) version: u64,
 }
@@ -49,8 +42,8 @@ struct Progress {
     /// The time limit of each request.
     wait_max: Duration,
     pages: Pages,
-    /// The complete table, and when its last page was requested.
-    table: Option<(Placement, Duration)>,
+    /// The complete table.
+    table: Option<Placement>,
 }
 
 impl Router {
@@ -76,31 +69,9 @@ impl Router {
         self.listed.iter().map(|&server| self.address(server)).collect()
     }
 
-    /// The live members outside the list, even if the table has expired.
+    /// The live members outside the list.
     pub(crate) fn unlisted_addresses(&self) -> Vec<SocketAddr> {
-        let unlisted = self.members.iter().flatten().filter(|&&server| !self.is_listed(server));
-        unlisted.map(|&server| self.address(server)).collect()
-    }
-
-    #[inline]
-    pub(crate) fn is_usable(&self, server: usize) -> bool {
-        !self.discovery.has_expired || self.is_listed(server) || !self.has_healthy_listed()
-    }
-
-    /// Whether unlisted members may get operations.
-    pub(crate) fn trusts_members(&self, now: Duration) -> bool {
-        self.placement().is_some() && !(self.is_expired(now) && self.has_healthy_listed())
-    }
-
-    fn is_expired(&self, now: Duration) -> bool {
-        self.discovery.expires_at.is_some_and(|time| time <= now)
-    }
-
-    /// Returns whether the table has expired since the last call.
-    #[inline]
-    pub(crate) fn expire(&mut self, now: Duration) -> bool {
-        let has_expired = self.is_expired(now);
-        !std::mem::replace(&mut self.discovery.has_expired, has_expired) && has_expired
+        self.unlisted().map(|server| self.address(server)).collect()
     }
 
     /// Stops using an unlisted address until a new table names it.
@@ -114,7 +85,6 @@ impl Router {
     #[inline]
     pub(crate) fn is_fetch_due(&self, now: Duration) -> bool {
         self.table.is_due(now)
-            || (self.discovery.expires_at.is_some() && self.table.is_older(now, CONFIRMED_FOR / 2))
     }
 
     /// When the running download needs to send again.
@@ -198,39 +168,26 @@ impl Router {
             return self.table.on_untold(now);
         };
         if let Some(table) = progress.table {
-            return self.on_tag(now, progress.server, table, &reply);
+            return self.on_tag(now, table, &reply);
         }
         let offset = progress.pages.wanted();
         match Page::decode(&reply.value.unwrap_or_default()).and_then(|page| progress.pages.take(&page)) {
             Ok(Some(placement)) if self.adds_addresses(&placement) => {
-                self.ask(now, Progress { table: Some((placement, asked_at)), ..progress }, 0);
+                self.ask(now, Progress { table: Some(placement), ..progress }, 0);
             }
-            Ok(Some(placement)) => {
-                self.discovery.expires_at = None;
-                self.install(now, placement);
-            }
+            Ok(Some(placement)) => self.install(now, placement),
             Ok(None) if offset < progress.pages.wanted() => self.ask(now, progress, 0),
             Ok(None) | Err(_) => self.table.on_untold(now),
         }
     }
 
-    fn on_tag(
-        &mut self,
-        now: Duration,
-        server: usize,
-        (placement, read_at): (Placement, Duration),
-        reply: &Reply,
-    ) {
-        let tag = match (reply.status, reply.value.as_deref().unwrap_or_default().try_into()) {
-            (Status::Success, Ok(bytes)) => Some(ClusterTag(bytes)),
-            (Status::Overload | Status::Other(_), _) => return self.table.on_untold(now),
-            _ => None,
+    fn on_tag(&mut self, now: Duration, placement: Placement, reply: &Reply) {
+        let (Status::Success, Ok(bytes)) =
+            (reply.status, reply.value.as_deref().unwrap_or_default().try_into())
+        else {
+            return self.table.on_untold(now);
         };
-        let is_listed = self.is_listed(server);
-        // An unlisted server is known to be in this cluster only if it has accepted the tag.
-        self.discovery.tag = tag.filter(|_| is_listed || self.discovery.tag.is_some());
-        let expires_at = if is_listed { read_at + CONFIRMED_FOR } else { now };
-        self.discovery.expires_at = self.discovery.tag.is_none().then_some(expires_at);
+        self.discovery.tag = Some(ClusterTag(bytes));
         self.install(now, placement);
     }
 

@@ -30,7 +30,8 @@ enum Node {
     Full,
     /// It greets, and then needs the place for another stream.
     Displaces,
-    Old,
+    /// It closes without a greeting.
+    Closes,
     Down,
     BlackHole,
     /// These three greet, and then mishandle requests.
@@ -97,7 +98,7 @@ impl Write for Socket {
         match self.node {
             Node::BlackHole => return Err(ErrorKind::WouldBlock.into()),
             Node::Down => return Err(ErrorKind::ConnectionRefused.into()),
-            Node::Old => self.is_closed = true,
+            Node::Closes => self.is_closed = true,
             _ if self.epoch < self.log.borrow().epoch => return Ok(bytes.len()),
             _ => self.receive(bytes, &mut out),
         }
@@ -330,7 +331,7 @@ fn blocked_tcp_is_noticed_within_the_deadline_and_remembered() {
 
 #[test]
 fn a_close_before_the_greeting_is_retried_unless_a_datagram_can_do() {
-    World::new(&[Node::Old], Some(600)).set(59_000).pause(STALL_MAX).set(59_001).check(expect![[r#"
+    World::new(&[Node::Closes], Some(600)).set(59_000).pause(STALL_MAX).set(59_001).check(expect![[r#"
         0 connect n0
         0 no stream: NoStream { server: n0, cause: ConnectionReset }
         1000 connect n0
@@ -358,7 +359,7 @@ fn a_stream_outlives_its_calls_unless_they_are_too_many_or_it_hangs() {
 #[test]
 fn a_write_that_was_sent_is_neither_resent_late_nor_as_a_datagram() {
     for node in [Node::Hangs, Node::Crashes, Node::Oversized, Node::Answers(Status::Overload)] {
-        let text = World::new(&[node, Node::Old], None).set(2_000).text();
+        let text = World::new(&[node, Node::Closes], None).set(2_000).text();
         assert!(text.lines().last().unwrap().contains("failed: "), "{text}");
         assert!(
             text.lines()
@@ -462,7 +463,7 @@ fn a_tcp_attempt_waits_for_no_stream() {
 fn a_large_read_waits_longer_for_a_crowded_node() {
     let text = World::new(&[Node::Full], None).set(0).text();
     assert!(text.ends_with("19350 failed: n0 is overloaded or not ready yet\n"), "{text}");
-    let text = World::new(&[Node::Old], None).set(0).text();
+    let text = World::new(&[Node::Closes], None).set(0).text();
     assert_eq!(text.matches("connect").count(), 1 + CLOSED_ROUNDS_MIN as usize);
 }
 

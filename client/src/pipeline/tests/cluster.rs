@@ -19,8 +19,8 @@ const PARTITIONS_LOG2: u8 = 11;
 pub(crate) enum Dialect {
     #[default]
     Current,
-    /// Violet without tags, sessions, pieces and split replies.
-    Old,
+    /// It takes batches, but has no tag, sessions or pieces.
+    Basic,
     /// It answers extensions with this status, or not at all.
     Course(Option<Status>),
 }
@@ -79,7 +79,7 @@ impl Cluster {
                 vec![self.tag().map_or(reply(&request, Status::Malformed, None), |tag| success(&tag.0))]
             }
             (Operation::GetPlacement { offset }, _) => vec![success(&self.page(offset))],
-            (operation, Dialect::Old) if operation.command() == request_pieces::COMMAND => {
+            (operation, Dialect::Basic) if operation.command() == request_pieces::COMMAND => {
                 vec![reply(&request, Status::UnknownCommand, None)]
             }
             _ => {
@@ -114,8 +114,8 @@ impl Cluster {
 
     /// Executes a batch backwards, because the protocol promises no order.
     fn batch(&mut self, node: SocketAddr, request: &Request<'_>, value: &[u8]) -> Vec<Vec<u8>> {
-        let limit = batch::reply_datagram_bytes(request.id).filter(|_| self.dialect == Dialect::Current);
-        let limit = limit.map_or(usize::MAX, |limit| limit - batch::OVERHEAD_BYTES_MAX);
+        let limit = batch::reply_datagram_bytes(request.id)
+            .map_or(usize::MAX, |limit| limit - batch::OVERHEAD_BYTES_MAX);
         let requests: Vec<_> = batch::requests_in(value).unwrap().collect();
         self.batches += 1;
         let (mut values, mut total) = (Vec::<Vec<u8>>::new(), 0);

@@ -25,20 +25,14 @@ fn a_listed_server_supplies_a_changed_tag() {
 }
 
 #[test]
-fn without_a_tag_routes_expire_unless_the_listed_servers_are_gone() {
-    for is_list_gone in [false, true] {
-        let mut world = World::new(4, Options::default());
-        world.cluster.dialect = Dialect::Old;
+fn without_a_tag_only_listed_servers_are_used() {
+    let mut world = World::new(4, Options::default());
+    world.cluster.dialect = Dialect::Basic;
+    for _ in 0..3 {
         world.run(100, DISTINCT, 10);
-        if is_list_gone {
-            world.dead = vec![node(1), node(2)];
-        } else {
-            world.foreign.extend(world.cluster.members.pop());
-        }
         world.now += Duration::from_secs(10);
-        world.run(200, DISTINCT, 10);
-        assert_eq!(world.strays, 0);
     }
+    assert!(world.cluster.serving.is_subset(&[node(1), node(2)].into()));
 }
 
 #[test]

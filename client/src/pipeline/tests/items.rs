@@ -87,21 +87,17 @@ fn mixed_commands_share_a_batch() {
 }
 
 #[test]
-fn items_go_alone_after_a_batch_refuses_or_omits_them() {
-    for status in [Some(Status::UnknownCommand), None] {
-        let mut engine = engine();
-        let submit =
-            |engine: &mut Engine| [b"a", b"b"].map(|key| engine.submit(Command::GetItem(key)).unwrap());
-        submit(&mut engine);
-        answer_batch(&mut engine, &[status; 2]);
-        for request in sent::<2>(&mut engine) {
-            engine.on_datagram(NOW, node(1), &reply(&request, Status::NoSuchKey, b""));
-        }
-        assert_eq!(results(&mut engine), "[Ok(NoSuchKey), Ok(NoSuchKey)]");
-        submit(&mut engine);
-        // Only the refusal is remembered.
-        if status.is_some() { _ = sent::<2>(&mut engine) } else { _ = sent::<1>(&mut engine) }
+fn items_go_alone_once_after_a_batch_omits_them() {
+    let mut engine = engine();
+    let submit = |engine: &mut Engine| [b"a", b"b"].map(|key| engine.submit(Command::GetItem(key)).unwrap());
+    submit(&mut engine);
+    answer_batch(&mut engine, &[None; 2]);
+    for request in sent::<2>(&mut engine) {
+        engine.on_datagram(NOW, node(1), &reply(&request, Status::NoSuchKey, b""));
     }
+    assert_eq!(results(&mut engine), "[Ok(NoSuchKey), Ok(NoSuchKey)]");
+    submit(&mut engine);
+    sent::<1>(&mut engine);
 }
 
 #[test]
@@ -147,7 +143,7 @@ fn the_engine_and_an_exchange_join_the_pieces_of_a_single_read() {
 }
 
 #[test]
-fn an_item_in_pieces_takes_a_stream_to_an_old_node() {
+fn an_item_whose_pieces_are_refused_takes_a_stream() {
     let mut engine = engine();
     engine.submit(Command::Set(entry(b"key", &[1; 2_000]))).unwrap();
     let [piece, _] = sent(&mut engine);

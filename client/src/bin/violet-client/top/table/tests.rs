@@ -27,7 +27,14 @@ fn member(number: u16, site: &str, state: State) -> Member {
 
 fn table(members: Vec<Member>, width: usize) -> Vec<String> {
     let seen_by: SocketAddr = members[0].address;
-    lines(&Cluster { seen_by, members, events: Vec::new() }, &Health::default(), width)
+    let answer = |member: &Member| {
+        let stats = r#"{"memory":{"live_bytes":71,"capacity_bytes":100}}"#.to_owned();
+        let listed = Listed { address: member.address, is_alive: true, has_left: false, owned_share: None };
+        member.figures.is_some().then_some((listed, Some(Answer { stats, after: None })))
+    };
+    let mut sheet = Sheet::default();
+    sheet.add(Duration::ZERO, seen_by, members.iter().filter_map(answer).collect());
+    lines(&Cluster { seen_by, members, events: Vec::new() }, sheet.health(), width)
         .into_iter()
         .map(|line| line.text)
         .collect()

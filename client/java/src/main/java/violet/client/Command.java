@@ -8,7 +8,7 @@ import java.nio.ByteBuffer;
 
 /** What to ask a server. It is immutable. */
 final class Command {
-    /** The key of a scan that asks for the unreachable members. Earlier releases ignore it. */
+    /** The key of a scan that asks for the unreachable members. */
     private static final byte[] SCAN_REPORT_KEY = Bytes.utf8("unreachable");
 
     final int code;

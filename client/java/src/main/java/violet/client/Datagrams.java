@@ -176,8 +176,7 @@ final class Datagrams {
     private boolean isBatchable(Request request, long now) {
         return !request.isAlone && request.command.isBatchable() && !isExhausted(request, now)
             && request.streamFailure == null
-            && client.batchesFromMs.get() <= now
-            && (request.command.code != Protocol.ITEM || client.itemBatchesFromMs <= now);
+            && client.batchesFromMs.get() <= now;
     }
 
     /** The bytes of entries in a batch or a piece. The seal is always allowed for, because a refusal may add it. */
@@ -314,7 +313,7 @@ final class Datagrams {
                 return;
             }
         }
-        byte[] header = client.router.header(server, false);
+        byte[] header = client.router.header(server);
         if (header == null) {
             return;
         }
@@ -372,7 +371,7 @@ final class Datagrams {
     }
 
     private void send(Inquiry inquiry) {
-        byte[] header = client.router.header(inquiry.server, inquiry.code == Protocol.IS_ALIVE);
+        byte[] header = client.router.header(inquiry.server);
         if (header == null) {
             return;
         }
@@ -523,7 +522,7 @@ final class Datagrams {
         for (Server asked : first.servers) {
             server = asked.address.equals(sender) ? asked : server;
         }
-        if (refusal.isFromOldNode && channel.encryption.hasSession(server.address, Clock.nowMs())) {
+        if (refusal.rejectsHello && channel.encryption.hasSession(server.address, Clock.nowMs())) {
             // No hello awaits this answer.
             return;
         }
@@ -660,10 +659,6 @@ final class Datagrams {
         }
         Request request = engine.pending.get(engine.requestId(reply));
         if (request == null) {
-            return false;
-        }
-        if (reply.status == Status.UNKNOWN_COMMAND && request.command.code == Protocol.ITEM) {
-            client.itemBatchesFromMs = Clock.nowMs() + Transports.FEATURE_RETRY_INTERVAL_MS;
             return false;
         }
         onAnswer(request, reply);

@@ -98,8 +98,8 @@ final class Encryption {
         if (reply == null || Protocol.isPlaintextRefusal(reply.status)) {
             return reply;
         }
-        reply.isFromOldNode = reply.status == Status.UNKNOWN_COMMAND || Protocol.REFUSALS.containsKey(reply.status);
+        reply.rejectsHello = reply.status == Status.UNKNOWN_COMMAND || Protocol.REFUSALS.containsKey(reply.status);
         reply.status = Protocol.CANNOT_ENCRYPT;
-        return reply.isFromOldNode ? reply : null;
+        return reply.rejectsHello ? reply : null;
     }
 }

@@ -367,8 +367,7 @@ final class Engine {
 
     /** Gives a request its route and its ID. */
     private void prepare(Request request, List<Server> turns) {
-        if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1
-                && client.itemBatchesFromMs <= request.call.startMs) {
+        if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1) {
             request.askForItem();
         }
         request.servers = client.router.route(request.command, turns);

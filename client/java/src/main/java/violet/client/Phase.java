@@ -3,4 +3,4 @@
 package violet.client;
 
 /** The steps of opening a stream. Only a node with a client key asks for the proof, or takes an opening. */
-enum Phase { CONNECTING, GREETING, PROVING, PROBING_MTU, READY }
+enum Phase { CONNECTING, GREETING, PROVING, READY }

@@ -59,7 +59,7 @@ final class Protocol {
         0x36, "the command is disabled (admin-commands=off, or WIPEOUT in strict mode)",
         READ_ONLY_KEY, "the key is read-only (read-only-key-file or backup-key-file)",
         ENCRYPTION_REQUIRED, "encryption is required (client-encryption=require); use Options.encrypt or --encrypt",
-        CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file, or needs an upgrade to a newer release");
+        CANNOT_ENCRYPT, "the node cannot encrypt: it has no client-key-file");
 
     private Protocol() {}
 

@@ -15,8 +15,8 @@ final class Reply {
     final String server;
     /** It answers an item command, so the value starts with metadata. */
     boolean isItem;
-    /** It is the plaintext with which an older release answers a hello. */
-    boolean isFromOldNode;
+    /** It is the plaintext of a server that does not know the hello. */
+    boolean rejectsHello;
     /** It arrived in an encryption session. */
     boolean isAuthentic;
 

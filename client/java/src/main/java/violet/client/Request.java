@@ -158,7 +158,7 @@ final class Request {
                 && (command.code == Protocol.ITEM || command.code == Protocol.SCAN)) {
             String feature =
                 command.code == Protocol.SCAN ? "scan" : "items (TTLs, counters, long keys and large values)";
-            throw new RefusedException(reply, "a node needs an upgrade to a newer release to support " + feature);
+            throw new RefusedException(reply, "the server does not support " + feature);
         }
         if (reply.status == Status.INVALID_VALUE && streamFailure != null) {
             throw new RefusedException(reply, "the value is too large for a datagram, and " + streamFailure);

@@ -23,8 +23,8 @@ import violet.client.Violet.Status;
  * Chooses servers for all engines of a client. It has no thread: its probes and placement requests leave beside
  * the datagrams of calls, and their replies are read by whichever call next uses that socket.
  *
- * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. If the nodes
- * are too old for tags, it is used only soon after a listed server has named it, or while none answers.
+ * <p>Another cluster can take over an unlisted address, so requests to one carry the cluster's tag. Without a
+ * tag, only the listed servers are used.
  */
 final class Router {
     /** The key of a GetPlacement that asks for the cluster's tag. */
@@ -39,9 +39,7 @@ final class Router {
     private static final long INTERVAL_MS_MIN = 1_000;
     /** Between refreshes of the placement, and between probes of a member that never answers. */
     private static final long INTERVAL_MS_MAX = 30_000;
-    /** How long a table without a tag is trusted. It is refreshed after half that time. */
-    private static final long CONFIRMED_FOR_MS = 10_000;
-    /** A listed server counts as gone after so many timeouts or probes. One could be packet loss. */
+    /** A listed server counts as gone after so many lost placement requests. One could be packet loss. */
     private static final int GONE_AFTER_MISSES = 2;
     /** The bytes of the tag that end a stream's greeting. */
     private static final int GREETING_TAG_BYTES = 4;
@@ -56,10 +54,8 @@ final class Router {
     private volatile Set<SocketAddress> usable = Set.of();
     /** Those that are not listed and have answered a probe. They stay while they are members, even if down. */
     private volatile List<Server> learned = List.of();
-    /** The header with the cluster's tag; empty without one. */
+    /** The header with the cluster's tag; empty until it is known. */
     private volatile byte[] tagHeader = Bytes.NO_BYTES;
-    /** Tests lower it. */
-    volatile long confirmedUntilMs;
     /** Until then only I/O threads send inquiries, and they do so even without calls. */
     volatile long discoveryEndMs;
     volatile long tickAtMs;
@@ -109,30 +105,23 @@ final class Router {
         return known;
     }
 
-    /** What precedes a datagram to this server; null if it must get none. A probe is harmless anywhere. */
-    byte[] header(Server server, boolean isProbe) {
+    /** What precedes a datagram to this server; null if it must get none. */
+    byte[] header(Server server) {
         if (client.isListed(server)) {
             return Bytes.NO_BYTES;
         }
         // A new tag is published after the old routes are dropped, so it must be read before them.
         byte[] header = tagHeader;
-        boolean isSafe = 0 < header.length || isProbe || Clock.nowMs() < confirmedUntilMs
-            || client.servers.stream().allMatch(this::isGone);
-        return isSafe && usable.contains(server.address) ? header : null;
-    }
-
-    private boolean isGone(Server server) {
-        Suspect suspect = suspects.get(server.address);
-        return suspect != null && GONE_AFTER_MISSES <= Math.max(suspect.timeouts, suspect.missedProbes);
+        return 0 < header.length && usable.contains(server.address) ? header : null;
     }
 
     boolean permits(Server server) {
-        return header(server, false) != null;
+        return header(server) != null;
     }
 
     /** Whether a stream with this greeting may carry requests. */
     boolean permits(Server server, byte[] greeting) {
-        byte[] header = header(server, false);
+        byte[] header = header(server);
         return header != null && (header.length == 0
             || ByteBuffer.wrap(header, Protocol.TAG_MAGIC.length, GREETING_TAG_BYTES)
                 .equals(ByteBuffer.wrap(greeting).position(greeting.length - GREETING_TAG_BYTES)));
@@ -212,19 +201,21 @@ final class Router {
     }
 
     void suspect(Server server, String cause) {
-        if (countTimeout(server) == 1) {
+        if (noteTimeout(server)) {
             client.log.debug("server " + server.name + " is suspected: " + cause);
         }
     }
 
-    private synchronized int countTimeout(Server server) {
+    /** Returns whether it is the first timeout of this suspect. */
+    private synchronized boolean noteTimeout(Server server) {
         long now = Clock.nowMs();
         Suspect suspect = suspects.computeIfAbsent(server.address, address -> new Suspect(server, now + TICK_MS));
-        if (suspect.timeouts == 0 && placement != null) {
+        boolean isFirst = !suspect.hasTimedOut;
+        if (isFirst && placement != null) {
             fetchAtMs = Math.min(fetchAtMs, now + INTERVAL_MS_MIN);
         }
-        suspect.timeouts = Math.min(suspect.timeouts + 1, GONE_AFTER_MISSES);
-        return suspect.timeouts;
+        suspect.hasTimedOut = true;
+        return isFirst;
     }
 
     void trust(Server server) {
@@ -321,18 +312,16 @@ final class Router {
     private void onTag(Inquiry inquiry, Reply reply) {
         boolean hasTag = reply.status == Status.SUCCESS && reply.value.length == Long.BYTES;
         boolean isForgotten = !client.isListed(inquiry.server) && !usable.contains(inquiry.server.address);
-        if (isForgotten || !hasTag && reply.status != Status.MALFORMED) {
+        if (isForgotten || !hasTag) {
             return;
         }
-        byte[] header = !hasTag ? Bytes.NO_BYTES
-            : ByteBuffer.allocate(Protocol.TAG_HEADER_BYTES)
-                .put(Protocol.TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
+        byte[] header = ByteBuffer.allocate(Protocol.TAG_HEADER_BYTES)
+            .put(Protocol.TAG_MAGIC).put(reply.value).put((byte) 0x2a).array();
         if (!Arrays.equals(header, tagHeader)) {
             if (client.isListed(inquiry.server)) {
                 install(null);
             }
             download.table.reset();
-            confirmedUntilMs = 0;
             tagHeader = header;
         }
         source = inquiry;
@@ -341,10 +330,7 @@ final class Router {
 
     private void onTable(Placement table) {
         install(table);
-        // The replies may have waited in a socket, so the time of the question counts.
-        confirmedUntilMs = client.isListed(source.server) ? source.sentAtMs + CONFIRMED_FOR_MS : 0;
-        boolean expires = tagHeader.length == 0 && !client.listedAddresses.containsAll(usable);
-        fetchAtMs = Clock.nowMs() + (expires ? CONFIRMED_FOR_MS / 2 : INTERVAL_MS_MAX);
+        fetchAtMs = Clock.nowMs() + INTERVAL_MS_MAX;
         source = null;
     }
 

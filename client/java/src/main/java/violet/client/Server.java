@@ -6,8 +6,6 @@ import java.net.InetSocketAddress;
 
 /** One server of the list. */
 final class Server {
-    /** It has answered the MTU probe of a stream. */
-    volatile boolean passesFullSegments;
     final String name;
     final InetSocketAddress address;
 

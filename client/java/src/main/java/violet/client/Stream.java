@@ -42,9 +42,6 @@ final class Stream {
     static final int CHUNK_BYTES = 128 << 10;
     /** Linux doubles it. */
     private static final int SEND_BUFFER_BYTES_MAX = 128 << 10;
-    /** Fills a jumbo frame, and fits TCP's initial window. */
-    private static final int MTU_PROBE_BYTES = 9_000;
-    private static final byte UNKNOWN_VERB = -1;
     static final String CLOSED = "the connection was closed";
     /** Far below the 49 days after which a request's start limit would overflow. */
     static final long AGE_MS_MAX = 86_400_000;
@@ -231,7 +228,7 @@ final class Stream {
             input = null;
         }
         // The reply to the opening is the last plaintext.
-        boolean isEncrypted = cipher != null && (phase == Phase.READY || phase == Phase.PROBING_MTU);
+        boolean isEncrypted = cipher != null && phase == Phase.READY;
         if (inputBytes != Integer.BYTES) {
             inputBytes = Integer.BYTES;
             return isEncrypted ? cipher.decrypt(Bytes.take(message, message.remaining())) : message;
@@ -266,17 +263,6 @@ final class Stream {
         cipher = new StreamCipher(secret, greeting, Bytes.randomBytes(NONCE_BYTES));
         phase = Phase.PROVING;
         queue(ByteBuffer.wrap(cipher.opening), null);
-    }
-
-    /**
-     * Sends a long request that the node rejects. Java cannot set TCP_MAXSEG, and nodes before 0.4.0 announce no
-     * limit, so the path may drop full segments. A write that found this out could no longer move to datagrams.
-     */
-    void probeMtu() {
-        byte[] command = new byte[(int) Math.min(MTU_PROBE_BYTES, valueBytesMax)];
-        Arrays.fill(command, UNKNOWN_VERB);
-        phase = Phase.PROBING_MTU;
-        queue(encode(new byte[Protocol.ID_BYTES], greetedAtMs, command), null);
     }
 
     /** Appends a request to the output. */

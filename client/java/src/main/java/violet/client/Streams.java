@@ -470,14 +470,6 @@ final class Streams {
             // The other requests have an alternative, or may have executed on another stream.
             throw new ProtocolException(Replies.answered("it", status));
         }
-        if (stream.lane.traffic.isWrite() && client.transports.needsMtuProbe(stream.server)) {
-            stream.probeMtu();
-        } else {
-            onOpened(stream);
-        }
-    }
-
-    private void onOpened(Stream stream) {
         stream.phase = Phase.READY;
         client.transports.openingMs = Clock.nowMs() - stream.openedAtMs;
         // The greeting takes two round trips.
@@ -497,10 +489,6 @@ final class Streams {
         Request request = engine.pending.get(engine.requestId(reply));
         if (stream.phase == Phase.PROVING) {
             onHandshakeEnd(stream, reply.status);
-            return;
-        } else if (stream.phase == Phase.PROBING_MTU) {
-            stream.server.passesFullSegments = true;
-            onOpened(stream);
             return;
         }
         stream.unanswered.poll();

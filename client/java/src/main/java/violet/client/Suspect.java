@@ -6,7 +6,7 @@ package violet.client;
 final class Suspect {
     final Server server;
     volatile int missedProbes;
-    volatile int timeouts;
+    boolean hasTimedOut;
     long probeAtMs;
 
     Suspect(Server server, long probeAtMs) {

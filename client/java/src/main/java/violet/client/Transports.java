@@ -12,7 +12,7 @@ final class Transports {
     static final int NETWORK_DATAGRAM_BYTES = 1_232;
     /** Below macOS's default limit of 9,216 bytes. */
     private static final int LOOPBACK_DATAGRAM_BYTES = 8_192;
-    /** How long to avoid batches or streams after a server lacked them. It may be starting, or get upgraded. */
+    /** How long to avoid batches or streams after a server lacked them. It may be starting. */
     static final long FEATURE_RETRY_INTERVAL_MS = 10_000;
     /** The longest value of an item that uses pieces while there is no stream. */
     static final int PIECED_VALUE_BYTES_MAX = 16 << 10;
@@ -29,8 +29,6 @@ final class Transports {
     private final Violet client;
     /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
     long openingMsMax = 100;
-    /** Whether streams probe the MTU even on loopback. Tests set it. */
-    boolean probesLoopback;
     /** How long the last stream took to open. */
     volatile long openingMs;
     private volatile long narrowUntilMs;
@@ -127,10 +125,6 @@ final class Transports {
     boolean isNear(Server server) {
         return Distances.isLoopback(server)
             || client.timeouts.distanceMs() <= NEAR_MS_MAX && !client.router.distances.differ();
-    }
-
-    boolean needsMtuProbe(Server server) {
-        return !server.passesFullSegments && (!client.isLoopback || probesLoopback);
     }
 
     boolean usesStreams(Call call) {

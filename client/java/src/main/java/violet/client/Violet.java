@@ -45,7 +45,7 @@ import java.util.stream.Collectors;
  * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 250 bytes. Values have up to 1 MiB.
  *
  * <p>{@code get}, {@code put} and {@code remove} work on any server with keys of up to 32 bytes and values of up to
- * 10,000. Longer ones, TTLs, tokens and counters need record format 2. Conditional writes, {@code touch} and counters
+ * 10,000. Longer ones, TTLs, tokens and counters need Violet. Conditional writes, {@code touch} and counters
  * always fail on a key that {@code putWithContext} wrote.
  *
  * <p>A request without a reply is retried at other servers under the same ID, so that the cluster executes it once.
@@ -111,8 +111,6 @@ public final class Violet implements AutoCloseable {
     volatile boolean hasBatchReply;
     /** The last item command was understood, so a lone GET starts as one, which has room for longer values. */
     volatile boolean hasItems;
-    /** When item commands may be batched again. */
-    volatile long itemBatchesFromMs;
     /** When batches may be sent in pieces again. */
     volatile long piecesFromMs;
     /** When a plain GET may try a stream again, which needs item commands. */
@@ -1060,7 +1058,7 @@ public final class Violet implements AutoCloseable {
 
         /**
          * The "IP:PORT" of the members that did not answer. Behind a network partition they may have further keys.
-         * Absent if the node runs an earlier release, which does not tell.
+         * Absent if the reply does not tell.
          */
         public Optional<List<String>> unreachable() {
             return Optional.ofNullable(unreachable);
@@ -1436,7 +1434,7 @@ public final class Violet implements AutoCloseable {
         public static final int MALFORMED = 0x21;
         /** The stored item does not allow the command. */
         public static final int CONFLICT = 0x40;
-        /** The cluster has not activated record format 2, which items need. */
+        /** The cluster does not take items yet. */
         public static final int NOT_ACTIVATED = 0x41;
         /** The cluster does not allow scans. */
         public static final int SCAN_DISABLED = 0x42;
@@ -1465,7 +1463,7 @@ public final class Violet implements AutoCloseable {
                 return "conflict: the key has siblings, or a counter's value is not a number";
             }
             if (code == NOT_ACTIVATED) {
-                return "record format 2 is not active; run `violet-client activate`, or set format=2" + UNFOUNDED;
+                return "the cluster takes no items yet; upgrade its nodes, or run `violet-client activate`" + UNFOUNDED;
             }
             if (code == SCAN_DISABLED) {
                 return "scans are disabled; set scan=on" + UNFOUNDED;
