@@ -1,11 +1,12 @@
 //! Batch sizes of repair and hinted handoff.
 //!
-//! Work above one of these limits continues in the next batch; none may change a result. They are values rather than
+//! Work above one of these limits continues in the next batch; none may change a result. The two switches at the end
+//! turn off a safeguard, so that a scenario can test the one behind it. They are values rather than
 //! constants so that the simulator can shrink them until its few keys exceed them.
 //!
 //! No test exceeds these bounds, which are constants elsewhere: strict mode's batches of proposals, assignments and
-//! copies, and its freeze timeouts; the outbox; the total of queued bulk requests; an old `load` client's wait for the
-//! disk; and the counters for proxied clients.
+//! copies, and its freeze timeouts; the outbox; the total of queued bulk requests;
+//! and the counters for proxied clients.
 
 /// The limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,10 @@ pub struct Limits {
     pub switch_paths_ms: u64,
     /// With `backups`, the length at which a segment is closed, unless the memory allows only shorter ones.
     pub segment_bytes_max: usize,
+    /// If not, the node drops each receipt at once, and logs its state like a directory that has none. It then prunes by contact times.
+    pub keeps_receipts: bool,
+    /// If not, the node looks for no relay across a cut link.
+    pub uses_relays: bool,
 }
 
 impl Limits {
@@ -63,5 +68,7 @@ impl Limits {
         small_cluster_max: 16,
         switch_paths_ms: 0,
         segment_bytes_max: 8 << 20,
+        keeps_receipts: true,
+        uses_relays: true,
     };
 }

@@ -133,7 +133,7 @@ impl Replica {
         Self { receipts: self.receipts.kept(partitions, seed), ..self }
     }
 
-    /// Sets the state that record format 2 needs: expiry, eviction and counter results.
+    /// Sets the state that items need: expiry, eviction and counter results.
     #[must_use]
     pub fn with_items(self, expiry: Expiry, eviction: Eviction, numbers: Numbers) -> Self {
         Self { expiry, eviction, numbers: numbers.into(), ..self }

@@ -139,7 +139,7 @@ impl Admin {
             options,
             routes: OnceLock::new(),
             is_resolving: AtomicBool::new(false),
-            has_legacy_metrics: AtomicBool::new(true),
+            has_legacy_metrics: AtomicBool::new(false),
             closer,
             stop: AtomicBool::new(false),
         });

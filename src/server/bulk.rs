@@ -61,8 +61,8 @@ const CONNECTIONS_FROM: usize = 2;
 pub(super) trait BulkPlane: Send + Sync + 'static {
     /// Whether this ID may send requests, as another member or a client program.
     fn is_member(&self, id: MemberId) -> bool;
-    /// Whether connections to this member use TLS.
-    fn encrypts_for(&self, member: MemberId) -> bool;
+    /// Whether connections to members use TLS.
+    fn encrypts(&self) -> bool;
     /// Whether a credential admits a connection from this address, and permits a request.
     fn admit(&self, source: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal>;
     /// The priority of an unauthenticated connection, judged by its source address.
@@ -77,7 +77,7 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn on_client_stream(&self, _stream: TcpStream) {}
     /// Takes over a member's connection that carries frames.
     fn on_frame_stream(&self, _from: MemberId, _pipe: pipe::Pipe) {}
-    /// Takes a frame from a member of an older release, whose own tag is yet to be verified; `false` if the sender may not send one.
+    /// Takes a frame that 0.7.0 has sent as a bulk request, whose own tag is yet to be verified; `false` if the sender may not send one.
     fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool;
     /// Appends the response to a request. Returns `false` if the request is malformed.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
@@ -377,7 +377,7 @@ impl<P: BulkPlane> BulkThread<P> {
             self.drive_ready();
             self.answering.expire(&mut self.tools);
             self.asking.expire(&mut self.tools);
-            self.asking.open_waiting(&|member| self.plane.encrypts_for(member), &mut self.tools);
+            self.asking.open_waiting(self.plane.encrypts(), &mut self.tools);
         }
         Ok(())
     }

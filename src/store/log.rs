@@ -127,8 +127,6 @@ pub struct Log {
     is_salvaged: AtomicBool,
     /// Compaction is running and will free slots.
     is_compacting: AtomicBool,
-    /// The offset of a [requested rewrite](Log::request_rewrite) that the writer has not begun; otherwise 0.
-    rewrite_until: AtomicU64,
     /// The disk has no space even for writes into existing slots.
     is_blocked: AtomicBool,
     /// The data directory was replaced or renamed, or a slot is inaccessible.
@@ -204,7 +202,6 @@ impl Log {
             extent: Mutex::default(),
             repaired_at: AtomicU64::new(u64::MAX),
             is_salvaged: AtomicBool::new(false),
-            rewrite_until: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
@@ -338,11 +335,6 @@ impl Log {
     /// Withdraws [`Log::note_wiped`] with the entries that follow.
     pub fn clear_wiped(&self) {
         self.buffer.clear_wiped();
-    }
-
-    /// Has compaction replace all entries so far, however short the log is.
-    pub fn request_rewrite(&self) {
-        self.rewrite_until.store(self.end().max(1), Ordering::Relaxed);
     }
 
     /// Records the current time with the entries that follow.

@@ -135,8 +135,7 @@ impl Stage {
             _ => None,
         };
         let config = Config::load(None, |_| None, flag).expect("the settings are allowed");
-        let plan =
-            || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let mut world = World::new(1, (0..members).map(|_| plan()).collect(), members, quiet());
         (0..members).for_each(|node| world.start(node));
         world.run_for(SETTLE);

@@ -54,7 +54,7 @@ impl Driver {
         };
         let config = Config::load(None, |_| None, flag).expect("the settings are allowed");
         let options = Options::new(&config, Instant::ZERO, 0);
-        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let mut world = World::new(1, vec![plan; nodes], nodes, quiet());
         (0..nodes).for_each(|node| world.start(node));
         world.run_for(SETTLE * 2);

@@ -39,9 +39,9 @@ const ITEMS: &[Workload] = &[
     MemcachedIncrement,
 ];
 const MODES: [Mode; 8] = [
-    Mode { name: "items, 1 node", nodes: 1, settings: "format=2", workloads: ITEMS },
-    Mode { name: "items, 3 nodes", nodes: 3, settings: "format=2", workloads: ITEMS },
-    Mode { name: "unrouted, 6 nodes", nodes: 6, settings: "format=2", workloads: &[PipelinedSet, MultiGet] },
+    Mode { name: "items, 1 node", nodes: 1, settings: "", workloads: ITEMS },
+    Mode { name: "items, 3 nodes", nodes: 3, settings: "", workloads: ITEMS },
+    Mode { name: "unrouted, 6 nodes", nodes: 6, settings: "", workloads: &[PipelinedSet, MultiGet] },
     Mode {
         name: "strict, 3 nodes",
         nodes: 3,
@@ -57,7 +57,7 @@ const MODES: [Mode; 8] = [
     Mode {
         name: "sync, 1 node",
         nodes: 1,
-        settings: "data=data durability=sync format=2",
+        settings: "data=data durability=sync",
         workloads: &[Put, MemcachedSet],
     },
     Mode {

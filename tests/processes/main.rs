@@ -31,5 +31,4 @@ mod simulator;
 mod suspended;
 mod tls;
 mod watching;
-mod whole_partitions;
 mod zero_hop;

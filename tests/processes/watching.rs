@@ -53,7 +53,7 @@ fn requests_for_a_key_are_told_to_who_has_the_clusters_key() {
 #[test]
 fn a_failed_item_command_is_traced_under_one_name() {
     let (directory, port) = (tempfile::tempdir().expect("a directory"), ports::free(1));
-    let _cluster = Process::start_cluster(cluster(1, port, directory.path()).args(["--set", "format=2"]));
+    let _cluster = Process::start_cluster(&mut cluster(1, port, directory.path()));
     let address = ([127, 0, 0, 1], port).into();
     let mut client = Client::new(vec![address]).expect("a client");
     crate::fixture::wait_until("item commands", || client.add(b"k", b"1", 0, None).is_ok());

@@ -37,13 +37,13 @@ choices! {
         /// The coordinator has applied it.
         One "one"
     }
-    /// Whether a cluster gets record format 2, which items need.
+    /// The setting `format`. Every cluster takes items, whatever it says.
     RecordFormat {
-        /// A new cluster has it, and an upgraded one waits for the operator.
+        /// No effect.
         Auto "auto"
-        /// A new cluster waits for the operator too.
+        /// A cluster that this node founds keeps its key names private.
         One "1"
-        /// Any cluster activates it as soon as all members support it.
+        /// No effect.
         Two "2"
     }
     /// What a write does that finds no memory.
@@ -80,7 +80,7 @@ choices! {
     PeerEncryption {
         /// This node sends plaintext.
         Accept "accept"
-        /// It encrypts for the members that are known to support that.
+        /// The same as `send`.
         Auto "auto"
         /// It always encrypts.
         Send "send"
@@ -105,7 +105,7 @@ choices! {
     }
     /// Whether clients may list key names.
     ScanAccess {
-        /// Only in a cluster that was founded with items by a release that has scans.
+        /// Unless the cluster was founded with `format=1`, or before there were scans.
         Auto "auto"
         /// Clients may list key names.
         On "on"

@@ -50,14 +50,10 @@ fn errors_name_the_source_and_the_allowed_range() {
 }
 
 #[test]
-fn an_explicit_format_1_conflicts_with_the_settings_that_activate_format_2() {
-    for activating in [("memcached", "127.0.0.1:1"), ("when-full", "evict")] {
-        let error = check("format = 1", &[], &[activating]).expect_err("a conflict").to_string();
-        assert!(error.starts_with("v.toml: format: '1': memcached and when-full=evict activate"), "{error}");
-        assert!(check("", &[], &[activating]).unwrap().wants_format_2());
-        assert!(check("format = 1", &[], &[activating, ("format", "2")]).unwrap().wants_format_2());
+fn format_1_conflicts_with_no_setting() {
+    for other in [("memcached", "127.0.0.1:1"), ("when-full", "evict")] {
+        assert_eq!(check("format = 1", &[], &[other]).unwrap().format, RecordFormat::One);
     }
-    assert!(!check("format = 1", &[], &[]).unwrap().wants_format_2());
 }
 
 #[test]
@@ -120,11 +116,7 @@ fn shared_settings_match_their_documentation() {
     shared.sort_unstable();
     documented.sort_unstable();
     assert_eq!(shared, documented);
-    assert_eq!(
-        names(Config::default()),
-        ["replicas", "partitions-log2"],
-        "the frame key of earlier releases"
-    );
+    assert_eq!(names(Config::default()), ["replicas", "partitions-log2"], "the frame key must never change");
 }
 
 #[test]

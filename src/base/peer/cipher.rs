@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_wire::cipher::{Cipher, Secret, TAG_BYTES};
 
-/// A key encrypts 2^20 frames. For frames of up to 64 KiB that is a quarter of the 256 GiB after which rustls rekeys. Only members
-/// of 0.2.0 get longer ones, of up to 1 MiB.
+/// A key encrypts 2^20 frames. For frames of up to 64 KiB that is a quarter of the 256 GiB after which rustls rekeys.
 const NONCE_BITS: u32 = 20;
 /// The cache of other processes' keys holds this many sets of [`WAYS`]. A miss costs about 3 µs.
 const SETS: usize = 64;

@@ -30,7 +30,7 @@ const GATHERED_BYTES_MAX: usize = 512 * 1024;
 /// The limit on tracked bodies. Completed ones are kept too, because their last fragment is still in flight.
 const WHOLES_MAX: usize = 1_024;
 
-/// Since version 11, a body with this bit in its ID has shorter fragments, which fit a packet when they are wrapped for a relay.
+/// A body with this bit in its ID has shorter fragments, which fit a packet when they are wrapped for a relay.
 pub const WRAPPED_BIT: u64 = 1 << 63;
 
 const _: () = assert!(Shape::of(WRAPPED_BIT, WHOLE_BYTES_MAX, true).fragments() <= u128::BITS as usize);

@@ -1,4 +1,4 @@
-//! The MAC of unencrypted frames, which older releases need: SipHash-2-4-128, with a universal hash in front of it for long frames.
+//! The MAC of unencrypted frames: SipHash-2-4-128, with a universal hash in front of it for long frames.
 //!
 //! SipHash is the cheapest choice for short frames, but took a tenth of a node's CPU time when it covered write groups. Long
 //! frames are therefore first compressed with POLYVAL (RFC 8452) under an independent key. A PRF of a universal hash is a PRF,
@@ -13,7 +13,7 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 use std::hash::Hasher;
 
 pub(super) const TAG_BYTES: usize = 16;
-/// The first frame version that uses POLYVAL.
+/// The first label that uses POLYVAL. 0.7.0 labels its frames 1 until it has heard their receiver.
 const POLYVAL_SINCE: u8 = 3;
 /// Below this length POLYVAL saves nothing.
 const POLYVAL_BYTES_MIN: usize = 256;
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn released_versions_use_only_siphash() {
+    fn the_first_labels_use_only_siphash() {
         let key = std::array::from_fn(|index| index as u8);
         let input = [&3_u64.to_le_bytes()[..], &[7; 1_000]].concat();
         let expected = SipHasher24::new_with_key(&key).hash(&input).as_bytes();

@@ -3,8 +3,8 @@
 //! A stream is a [bulk conversation](super::bulk) whose requests are frames. The sender does not wait for responses. They are
 //! empty, and each acknowledges one frame.
 //!
-//! Since frame version 8 the connection begins with [`STREAM_MAGIC`] and has no TLS, because its frames are encrypted already.
-//! Each of them carries a [`Part`]. An older member gets whole messages, on an ordinary bulk connection.
+//! The connection begins with [`STREAM_MAGIC`] and has no TLS, because its frames are encrypted already.
+//! Each of them carries a [`Part`].
 
 use super::fields::Reader;
 

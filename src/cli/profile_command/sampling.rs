@@ -37,7 +37,7 @@ pub fn take(endpoints: &[Endpoint], query: &Query, binary: Option<&Path>) -> Res
     }
 }
 
-/// A node of another build or an earlier release refuses at once. Without `--binary`, it is then asked to resolve the symbols.
+/// A node of another build  refuses at once. Without `--binary`, it is then asked to resolve the symbols.
 fn take_alone(
     endpoint: &Endpoint,
     query: &Query,

@@ -3,7 +3,7 @@
 //! A heartbeat is a signed greeting, not a gossip frame, so the member stays down and gets no requests. Invariant: only replay
 //! progress produces one, so a stalled process is as silent as a dead one.
 //!
-//! The greeting has a `heartbeat` line, which older releases ignore.
+//! The greeting has a `heartbeat`  line.
 
 use super::id_negotiation::ASKS_PER_ROUND_MAX;
 use crate::node::Boot;

@@ -10,6 +10,7 @@ use crate::node::metadata::identity::StoredIdentity;
 use crate::node::metadata::persisted_state::PersistedState;
 use std::collections::{BTreeMap, BTreeSet};
 use violet_base::metrics::Metrics;
+use violet_base::peer::greeting::IdMode;
 use violet_base::peer::greeting::{ClusterConfig, Greeting, IdReport};
 
 const BEGIN: Instant = Instant::from_nanos(1_800_000_000_000_000_000);

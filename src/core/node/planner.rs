@@ -83,8 +83,8 @@ impl LayoutPlanner {
         }
     }
 
-    /// Checks the layout of the reachable members, less one if given, with this replica count. Members of a release that
-    /// reports no capacity are assumed to have enough.
+    /// Checks the layout of the reachable members, less one if given, with this replica count. Members that have not
+    /// reported their capacity are assumed to have enough.
     fn shortfall(&self, without: Option<MemberId>, replicas: usize) -> Option<Shortfall> {
         self.shortfall_without(|id| Some(id) == without, replicas, &self.last_plan)
     }

@@ -5,8 +5,7 @@
 //!
 //! Invariant: no record at or below the floor is visible, and none is left after a sweep. So no tombstone is needed.
 //!
-//! A node without memory samples its records, and raises the floor past the oldest 1/32. The activation of record
-//! format 2 is the floor 1, which drops nothing but spreads and persists in the same way.
+//! A node without memory samples its records, and raises the floor past the oldest 1/32.
 
 use super::Replica;
 use super::floors::Floors;
@@ -29,13 +28,14 @@ const PAGES_MAX: usize = 2_048;
 const DROPPED_MAX_BESIDE_WRITES: usize = 1_024;
 /// A write that does not fit drops this many records, so that the next few writes find memory.
 const DROPPED_AT_ONCE: usize = 16;
-/// The lowest floor. It drops nothing, and marks record format 2 as activated.
-pub const ACTIVATED: u64 = 1;
+/// The lowest floor. It drops nothing, and marks that the cluster may hold items. The first stored item sets it.
+/// Until then, writes skip the checks for expired and evicted records.
+pub const ITEMS_MARK: u64 = 1;
 
 /// The floor, and the sweep that drops what lies below it.
 #[derive(Debug, Default)]
 pub struct Eviction {
-    /// The floor in force; 0 until record format 2 is activated.
+    /// The floor in force; 0 before the [`ITEMS_MARK`].
     floor: AtomicU64,
     /// The floor of each cluster; `floor` is the lowest. Locked while the floor changes and is logged.
     floors: Mutex<Floors>,
@@ -69,14 +69,20 @@ impl Eviction {
         Self { is_on, partitions, ..Self::default() }
     }
 
-    /// The floor; 0 until record format 2 is activated.
+    /// The floor; 0 before the [`ITEMS_MARK`].
     #[must_use]
     #[inline]
     pub fn floor(&self) -> u64 {
         self.floor.load(SeqCst)
     }
 
-    /// Whether this node evicts when it is full.
+    /// `when-full=evict`.
+    #[must_use]
+    pub fn is_configured(&self) -> bool {
+        self.is_on
+    }
+
+    /// Whether this node evicts when it is full, which it does from its first join on.
     #[must_use]
     #[inline]
     pub fn is_on(&self) -> bool {
@@ -159,7 +165,7 @@ impl Eviction {
     /// Whether no record at or below this floor is left.
     #[must_use]
     pub fn has_swept(&self, floor: u64) -> bool {
-        floor <= self.swept.load(SeqCst).max(ACTIVATED)
+        floor <= self.swept.load(SeqCst).max(ITEMS_MARK)
     }
 }
 
@@ -185,7 +191,7 @@ impl Replica {
         self.hints.sweep(before + 1);
         self.note_purged(self.emptied_at());
         *floors = floors.union(theirs);
-        floors.raise_all(before.min(ACTIVATED));
+        floors.raise_all(before.min(ITEMS_MARK));
         let floor = floors.lowest().unwrap_or(0).min(before);
         self.eviction.floor.store(floor, SeqCst);
         self.eviction.flushed_at.store(0, Relaxed);
@@ -194,26 +200,22 @@ impl Replica {
         self.eviction.swept.store(0, SeqCst);
         if let Some(log) = self.journal.log() {
             log.clear_wiped();
-            if floor < before {
-                // An older release would take the highest floor in the log.
-                log.request_rewrite();
-            }
         }
     }
 
     /// The time up to which a wipeout, a flush or eviction has dropped all records; 0 if none has.
     #[must_use]
     pub fn emptied_at(&self) -> u64 {
-        self.wiped_at().max(Some(self.eviction.floor()).filter(|floor| ACTIVATED < *floor).unwrap_or(0))
+        self.wiped_at().max(Some(self.eviction.floor()).filter(|floor| ITEMS_MARK < *floor).unwrap_or(0))
     }
 
-    /// Appends the floor to the log, if record format 2 is activated.
+    /// Appends the floor to the log, if there is one.
     pub fn persist_floor(&self) {
         self.eviction.with_floors(|_| self.log_floor());
     }
 
     fn log_floor(&self) {
-        if let time @ ACTIVATED.. = self.eviction.floor() {
+        if let time @ ITEMS_MARK.. = self.eviction.floor() {
             self.journal.note(&Entry::Floor { time });
         }
     }
@@ -277,7 +279,7 @@ impl Replica {
     /// Drops some of the records below the floor, and estimates ages if this node or `is_peer_full`. Returns how many were dropped
     /// since the last call.
     pub fn sweep_evicted(&self, is_peer_full: bool) -> u64 {
-        if ACTIVATED < self.eviction.floor() || self.eviction.is_on() {
+        if ITEMS_MARK < self.eviction.floor() || self.eviction.is_on() {
             self.sweep_in_background();
             let is_full = self.eviction.is_on() && (is_peer_full || self.expects_eviction());
             let times = if is_full { self.sample() } else { Vec::new() };
@@ -291,7 +293,7 @@ impl Replica {
     fn expects_eviction(&self) -> bool {
         is_nearly_full(self.usage().live_bytes as u64, self.capacity_bytes() as u64)
             || self.engine.is_short()
-            || self.eviction.flushed_at().max(ACTIVATED) < self.eviction.floor()
+            || self.eviction.flushed_at().max(ITEMS_MARK) < self.eviction.floor()
     }
 
     fn sweep_in_background(&self) {

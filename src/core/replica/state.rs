@@ -7,7 +7,7 @@
 //! - A replica that may have been skipped serves again only after a sync that began later.
 //!
 //! A coordinator cannot tell a paused replica from one behind a network partition, and a replica cannot detect a pause
-//! that froze its clock. Nor can an older release be fenced. For these exceptions see
+//! that froze its clock.  For these exceptions see
 //! "Consistency" in docs/internals/failure-model.md.
 //!
 //! ```text

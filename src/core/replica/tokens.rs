@@ -4,7 +4,7 @@
 //! marker(8) stale(1) leased(1) chosen(1) id(53)        in bits; a token without such state is only its ID
 //! ```
 //!
-//! Late 0.1.0 sees an ordinary token, so it stores, serves and compares these items. Any new value clears the state.
+//! Any new value clears the state.
 //!
 //! The ID is 53 bits of the hash of the request that wrote the value. A retry can therefore be answered without a
 //! stored token, and JavaScript and PHP keep it exact. It is not the record's version, because a touch changes that and
@@ -76,8 +76,7 @@ impl ItemToken {
         if self.is_chosen { self.id } else { short_token(self.id) }
     }
 
-    /// The token that the text and binary protocols show. With lease state, a late 0.1.0 coordinator would not match
-    /// the whole ID.
+    /// The token that the text and binary protocols show. With lease state, it is that of the meta protocol.
     #[must_use]
     #[inline]
     pub fn for_text(self) -> u64 {

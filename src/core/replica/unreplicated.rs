@@ -1,5 +1,4 @@
-//! Logs which acknowledged writes other replicas may lack. A node that [prunes](super::reconcile) without receipts keeps them, and
-//! so does release 0.3.0 after a rollback.
+//! Logs which acknowledged writes other replicas may lack. A node that [prunes](super::reconcile) without receipts keeps them.
 //!
 //! A key that only this node has was either deleted elsewhere or never left this node. Hints tell the two apart, but they
 //! end with the process. All times are cluster times in nanoseconds.

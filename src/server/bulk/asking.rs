@@ -158,14 +158,14 @@ impl Asking {
     }
 
     /// Connects to the members that wait for it, as far as there is room.
-    pub(super) fn open_waiting(&mut self, encrypts_for: &dyn Fn(MemberId) -> bool, tools: &mut Tools) {
+    pub(super) fn open_waiting(&mut self, encrypts: bool, tools: &mut Tools) {
         while let Some(member) = self.in_line.front().copied() {
             if OUTBOUND_MAX <= self.tokens.len() && !self.close_an_idle_one(tools) {
                 return;
             }
             self.in_line.pop_front();
             let asked = self.members.get_mut(&member).expect("who is in line is asked something");
-            match connect(asked.to, member, encrypts_for(member), tools) {
+            match connect(asked.to, member, encrypts, tools) {
                 Some(connection) => {
                     self.tokens.insert(connection.token, member);
                     asked.connection = Some(connection);

@@ -37,7 +37,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_sec
 /// What the bulk thread has received from a member.
 enum Arrival {
     Connection(Box<Pipe>),
-    /// An older release sends frames as bulk requests.
+    /// 0.7.0 sends frames as bulk requests to a member that it has not heard yet.
     Frame(Vec<u8>),
 }
 

@@ -46,7 +46,7 @@ struct Stand {
 }
 
 impl BulkPlane for Stand {
-    fn encrypts_for(&self, _: MemberId) -> bool {
+    fn encrypts(&self) -> bool {
         self.encrypts
     }
 

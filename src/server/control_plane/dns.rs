@@ -98,7 +98,7 @@ mod tests {
             (found.map(|listed| listed.members.len()), are_all_known)
         };
         let plan =
-            || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+            || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let mut world = World::new(1, (0..4).map(|_| plan()).collect(), 4, quiet());
         (0..4).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(10));

@@ -8,7 +8,7 @@ use crate::world::host::Host;
 use violet_base::config::WhenFull;
 use violet_base::ids::Version;
 use violet_base::time::{Duration, Instant};
-use violet_core::replica::eviction::ACTIVATED;
+use violet_core::replica::eviction::ITEMS_MARK;
 
 /// A node continues a flush for at most this long after its client has given up.
 const FLUSH_ENDS_WITHIN: Duration = Duration::from_secs(3);
@@ -58,7 +58,7 @@ impl Floors {
         // A used node evicts for the whole cluster as soon as it has merged.
         let is_apart = host.is_foreign && eviction.with_floors(|floors| floors.iter().count() <= 1);
         let floor = eviction.floor();
-        if floor <= self.at(now).max(ACTIVATED) || is_apart {
+        if floor <= self.at(now).max(ITEMS_MARK) || is_apart {
             return;
         }
         let is_flushing = self.flushes.iter().any(|it| now <= it.window.extended(FLUSH_ENDS_WITHIN).until);

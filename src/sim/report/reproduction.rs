@@ -7,7 +7,7 @@
 use crate::checks::checker::name_of;
 use crate::checks::history::{Action, Op};
 use crate::world::{BEGIN, World};
-use violet_base::config::{Config, Durability, RecordFormat, Values, WhenFull, WriteRule};
+use violet_base::config::{Config, Durability, Values, WhenFull, WriteRule};
 use violet_base::sorted::CompactSort;
 use violet_base::time::{Duration, Instant};
 use violet_store::log::Geometry;
@@ -39,7 +39,6 @@ pub fn script(world: &World, first: usize, config: &Config, key: &str) -> String
         (world.hosts[0].geometry() == Geometry::SMALL, " geometry=small"),
         (config.values == Values::Disk, " values=disk"),
         (config.when_full == WhenFull::Evict, " when-full=evict"),
-        (config.format == RecordFormat::Two, " format=2"),
     ];
     script.extend(settings.into_iter().filter_map(|(is_set, setting)| is_set.then_some(setting)));
     for (node, host) in world.hosts.iter().enumerate() {

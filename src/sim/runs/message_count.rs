@@ -148,8 +148,7 @@ impl Stage {
     fn new() -> Self {
         let flag = |name: &str| (name == "partitions-log2").then(|| PARTITIONS_LOG2.to_owned());
         let config = Config::load(None, |_| None, flag).expect("the settings are allowed");
-        let plan =
-            || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let mut world = World::new(1, (0..NODES).map(|_| plan()).collect(), NODES, quiet());
         (0..NODES).for_each(|node| world.start(node));
         world.run_for(SETTLE);

@@ -21,7 +21,7 @@ const GOOD: Duration = Duration::from_secs(15);
 /// What is wrong at the end of such a run. `listed`: how many of them each has on its list beside itself.
 fn run(seed: u64, listed: usize) -> Option<String> {
     let config = Config { partitions_log2: 6, ..Config::default() };
-    let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+    let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
     let mut links = quiet();
     links.apply(&Settings::parse_change("loss=30%").expect("it is allowed"));
     let mut world =

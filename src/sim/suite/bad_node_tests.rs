@@ -61,8 +61,7 @@ impl Load {
     fn start(way: Way) -> Self {
         let flag = |name: &str| (name == "partitions-log2").then(|| "8".to_owned());
         let config = Config::load(None, |_| None, flag).expect("the settings are allowed");
-        let plan =
-            || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let mut world = World::new(3, (0..NODES).map(|_| plan()).collect(), NODES, quiet());
         (0..NODES).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(2));

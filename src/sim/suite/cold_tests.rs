@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     fn launch(nodes: usize, config: &Config, bugs: Bugs) -> Self {
-        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, upgraded_from: &[] };
+        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_mixed: false };
         // One more machine may join.
         let mut world = World::new(1, (0..=nodes).map(|_| plan()).collect(), nodes, quiet())
             .with_geometry(Geometry::SMALL);

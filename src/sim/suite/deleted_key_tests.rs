@@ -29,15 +29,3 @@ breaks! {
     retained_for_restarted_member: tombstones_are_not_retained, [NO_REVIVAL];
     retained_and_loaded: tombstones_are_not_retained, [NO_REVIVAL];
 }
-
-/// Beside an older member the oracle allows the revival, and counts it.
-#[test]
-fn retained_beside_older_member() {
-    let scenario = include_str!("../scenarios/retained_beside_older_member.txt");
-    let played =
-        script::play_with(scenario, Bugs { tombstones_are_not_retained: true, ..Bugs::default() }).unwrap();
-    assert!(
-        scenario.ends_with("exceptions\n  none\n") && played.ends_with("exceptions\n  receipt-lag\n"),
-        "{played}"
-    );
-}

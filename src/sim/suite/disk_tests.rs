@@ -33,7 +33,7 @@ impl Cluster {
     fn start_with(nodes: usize, consistency: Consistency, bugs: Bugs) -> Self {
         let config =
             Config { partitions_log2: 6, data: Some("data".into()), consistency, ..Config::default() };
-        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, upgraded_from: &[] };
+        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_mixed: false };
         let mut world = World::new(1, (0..nodes).map(|_| plan()).collect(), nodes, quiet())
             .with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
@@ -178,7 +178,7 @@ fn a_replica_with_a_slow_disk_skips_writes_and_catches_up() {
     assert_eq!(overload_slow_disk(Bugs::default()), Ok(()));
 }
 
-/// Coordinators of older releases do not fence it.
+/// It does so even if no coordinator asks it to.
 #[test]
 fn a_replica_that_skips_writes_fences_itself() {
     assert_eq!(overload_slow_disk(Bugs { late_replicas_are_not_fenced: true, ..Bugs::default() }), Ok(()));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use violet_base::config::Config;
 use violet_sim::faults::features::Features;
 use violet_sim::faults::profile::FaultProfile;
-use violet_sim::faults::release::Release;
+use violet_sim::faults::release::PREVIOUS;
 use violet_sim::report::story_of;
 use violet_sim::runs::swarm::{self, Options};
 use violet_sim::{Bugs, command};
@@ -57,30 +57,14 @@ fn every_two_features_meet_unless_they_exclude_each_other() {
 }
 
 #[test]
-fn every_release_is_upgraded_in_every_mode_that_it_has() {
-    let promised =
-        include_str!("../../../Makefile").lines().find_map(|line| line.strip_prefix("RELEASE ?= "));
-    assert!(promised.unwrap().split(' ').eq(Release::ALL.iter().map(|release| release.name)));
+fn the_previous_release_is_upgraded_in_every_mode() {
     let runs: Vec<_> = drawn("", FaultProfile::Upgrades).map(|features| features.names()).collect();
-    let (early, later) = Release::split();
-    for release in early.iter().chain(later) {
-        for mode in ["available", "memcached", "strict", "backups"] {
-            let index = runs.iter().position(|names| names.contains(&release.name) && names.contains(&mode));
-            assert_eq!(
-                index.is_some(),
-                release.has_all_modes() || mode == "available",
-                "{release:?}, {mode}"
-            );
-            if let Some(index) = index {
-                let options = options(1 + index as u64, "--profile upgrades");
-                let run = violet_sim::runs::swarm::run(&options);
-                assert!(
-                    run.findings.violations.is_empty(),
-                    "{}",
-                    violet_sim::report::story_of(&run, &options)
-                );
-            }
-        }
+    for mode in ["available", "memcached", "strict", "backups"] {
+        let index =
+            runs.iter().position(|names| names.contains(&PREVIOUS) && names.contains(&mode)).expect(mode);
+        let options = options(1 + index as u64, "--profile upgrades");
+        let run = swarm::run(&options);
+        assert!(run.findings.violations.is_empty(), "{}", story_of(&run, &options));
     }
 }
 

@@ -3,8 +3,8 @@
 use super::tests::{check_reads_as_written, options};
 use violet_sim::Bugs;
 use violet_sim::faults::features::Draw;
-use violet_sim::faults::profile::FaultProfile::{self, Churn, Full, Rolling, Sick};
-use violet_sim::runs::script::{play, play_with};
+use violet_sim::faults::profile::FaultProfile::{self, Churn, Rolling};
+use violet_sim::runs::script::play;
 use violet_sim::runs::swarm::{self, Options};
 
 /// A member that withdrew would count as absent, which hides the other rules.
@@ -22,15 +22,6 @@ fn a_tombstone_is_acknowledged_only_once_every_replica_has_it() {
     ] {
         check_reads_as_written(without_withdrawals(), scenario);
     }
-}
-
-#[test]
-fn writes_precede_admission() {
-    let play = |bugs| play_with(include_str!("../scenarios/out_of_space_final.txt"), bugs).unwrap();
-    assert_ne!(
-        play(Bugs { writes_precede_admission: true, ..without_withdrawals() }),
-        play(without_withdrawals())
-    );
 }
 
 /// Retained tombstones would hide a fault in these scenarios.
@@ -59,12 +50,6 @@ fn check_is_found_at_random(bugs: Bugs, profiles: &[FaultProfile]) {
         .find_map(find)
         .expect("one of 500 seeds");
     println!("found by seed {seed}: {claim}");
-}
-
-#[test]
-#[ignore = "it searches 500 seeds"]
-fn random_seeds_find_rollbacks_long_run() {
-    check_is_found_at_random(Bugs { writes_precede_admission: true, ..Bugs::default() }, &[Full, Sick]);
 }
 
 #[test]

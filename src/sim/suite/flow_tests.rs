@@ -43,7 +43,7 @@ fn blind_resends_change_their_scenarios() {
     check_changes(bugs, include_str!("../scenarios/flow_hints.txt"));
 }
 
-/// Tallies would find the missing record too, and this release has none.
+/// The running checksums of receipts would find the missing record too.
 #[test]
 fn comparisons_find_a_missing_record_without_tallies() {
     for scenario in [
@@ -51,7 +51,7 @@ fn comparisons_find_a_missing_record_without_tallies() {
         include_str!("../scenarios/repair_after_a_split.txt"),
     ] {
         let nodes = scenario.lines().find(|line| line.starts_with("nodes")).unwrap();
-        let played = play(&scenario.replace(nodes, &format!("{nodes} release=f78e63c"))).unwrap();
+        let played = play(&scenario.replace(nodes, &format!("{nodes} without=receipts,relays"))).unwrap();
         assert_eq!(played.lines().last(), scenario.lines().last(), "{played}");
     }
 }

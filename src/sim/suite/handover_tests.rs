@@ -30,15 +30,10 @@ impl Load {
             suspect_after_ms: SUSPECT_AFTER.as_millis() as u64,
             ..Config::default()
         };
-        for (name, value) in settings.iter().chain(&[("format", "2")]) {
+        for (name, value) in settings {
             assert!(Setting::named(name).unwrap().apply(&mut config, value));
         }
-        let plans = (0..5).map(|_| Plan {
-            config: config.clone(),
-            skew_nanos: 0,
-            bugs,
-            upgraded_from: <_>::default(),
-        });
+        let plans = (0..5).map(|_| Plan { config: config.clone(), skew_nanos: 0, bugs, is_mixed: false });
         let links = Settings { delay, jitter: Jitter::Uniform(Duration::from_millis(4)), ..quiet() };
         let mut world = World::new(1, plans.collect(), 4, links).with_geometry(Geometry::SMALL);
         (0..4).for_each(|node| world.start(node));

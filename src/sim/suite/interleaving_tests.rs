@@ -166,7 +166,7 @@ fn no_path_stores_a_stalled_write_over_a_later_one() {
     ] {
         let (node, _) = handler.split_once(' ').unwrap();
         let text = format!(
-            "nodes {cluster} format=2
+            "nodes {cluster}
             hold {handler} at $POINT for 14s
             {write}
             run 1ms

@@ -35,24 +35,7 @@ fn an_increment_that_executes_twice_is_found() {
 }
 
 #[test]
-fn an_empty_node_that_lists_two_clusters_does_not_activate_the_older_one() {
-    // It hears both at once, the older one first, or the newer one first.
-    for apart in ["", "partition n0 n1 n4|n2 n3\n", "partition n0 n1|n2 n3 n4\n"] {
-        for network in ["", "delay=5ms", "loss=10%"] {
-            let script = format!(
-                "nodes 2 spares=3 n0:format=1 n1:format=1 {network}\nputs 20*10 via n0\n\
-                 list n2 n2-n3\nlist n3 n2-n3\nstart n2-n3\nready n2-n3 within 20s\nsets 20 via n2\nrun 1s\n\
-                 list n4 n0-n4\n{apart}start n4\nrun 400ms\nheal\nrun 30s\nready n4 within 0s\nformats n0-n1\nformats n2-n3\n"
-            );
-            let played = play(&script).unwrap();
-            let expected = "within 0s\nformats n0-n1\n  not new, no items\nformats n2-n3\n  new, activated\n";
-            assert!(played.ends_with(expected), "{played}");
-        }
-    }
-}
-
-#[test]
-fn a_new_cluster_without_most_of_its_seeds_logs_why_it_has_no_items() {
+fn a_new_cluster_without_most_of_its_seeds_logs_why_it_refuses_scans() {
     let played =
         play("nodes 1 spares=4\nlist n1 n1-n4\nlist n2 n1-n4\nstart n1-n2\nrun 15s\nwarnings n1\n").unwrap();
     assert!(played.contains("only 2 of 4 seeds have started"), "{played}");
@@ -97,7 +80,7 @@ fn a_full_cache_keeps_what_is_read_and_converges() {
 #[test]
 fn flushes_beyond_the_limit_are_shed_and_retried() {
     let (start, flush) =
-        ("nodes 3 memcached-flush=on format=2\nbad n1 delay=40ms\nrun 2s\n", "mc-send n0 flush_all\n");
+        ("nodes 3 memcached-flush=on\nbad n1 delay=40ms\nrun 2s\n", "mc-send n0 flush_all\n");
     let count = "run 10ms\ncount shed_pending\n";
     let played = play(&format!("{start}{}{count}{flush}{count}mc-await", flush.repeat(64))).unwrap();
     let end = format!("{count}  0\n{flush}{count}  1\nmc-await\n{}", "  OK\n".repeat(65));
@@ -106,7 +89,7 @@ fn flushes_beyond_the_limit_are_shed_and_retried() {
 
 #[test]
 fn a_flush_that_waits_too_long_is_dropped_and_retried() {
-    let script = "nodes 3 memcached-flush=on format=2 suspect-after-ms=5000\npause n1\nmc-send n0 flush_all\n\
+    let script = "nodes 3 memcached-flush=on suspect-after-ms=5000\npause n1\nmc-send n0 flush_all\n\
         run 1900ms\ncount dropped_unavailable\n  0\nrun 500ms\ncount dropped_unavailable\n  1\nresume n1\nmc-await\n  OK\n";
     assert_eq!(play(script).unwrap(), script);
 }
@@ -117,7 +100,7 @@ fn a_flush_erases_a_counter_that_is_being_incremented() {
     let [before, increments] = [1..10, 10..70].map(|ids| ids.map(increment).collect::<String>());
     for (flush, wait_ms) in [("flush_all", 0), ("flush_all 1", 650)] {
         let script = format!(
-            "nodes 3 memcached-flush=on format=2\nset delay=10ms\nmc n0 set @k 0 0 4; 1000\nrun 1037ms\n\
+            "nodes 3 memcached-flush=on\nset delay=10ms\nmc n0 set @k 0 0 4; 1000\nrun 1037ms\n\
             {before}mc-send k.1 {flush}\nrun {wait_ms}ms\n{increments}mc-await\nmc n0 get @k\n"
         );
         // The counter has started over if it has two digits.
@@ -135,7 +118,7 @@ fn sustained_increments_do_not_time_out() {
     };
     let clients: String = (0..keys).map(client).collect();
     for nodes in ["2", "1 data=yes consistency=strict"] {
-        let start = format!("nodes {nodes} memory-mib=32 format=2");
+        let start = format!("nodes {nodes} memory-mib=32");
         let played = play(&format!("{start}\n{clients}run 60s\nmc-await\ncount memcached_timeouts")).unwrap();
         let number = |line: &str| line.trim_end_matches("; END").rsplit(' ').next().unwrap().parse().unwrap();
         let numbers: Vec<usize> = played.lines().filter(|line| line.starts_with(' ')).map(number).collect();

@@ -37,7 +37,7 @@ use violet_store::log::Geometry;
 
 pub(super) const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7_000);
 const VALUE: Value<'static> = Value { bytes: b"v", version: 0 };
-const DEFAULT: &[(&str, &str)] = &[("format", "2"), ("memory-mib", "32")];
+const DEFAULT: &[(&str, &str)] = &[("memory-mib", "32")];
 const STRICT: &[(&str, &str)] = &[("consistency", "strict"), ("data", "yes"), ("memory-mib", "32")];
 const BACKUPS: &[(&str, &str)] =
     &[("backups", "2"), ("replicas", "1"), ("data", "yes"), ("memory-mib", "32")];
@@ -62,7 +62,7 @@ impl Cluster {
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).unwrap();
-        Plan { config, skew_nanos: 0, bugs, upgraded_from: &[] }
+        Plan { config, skew_nanos: 0, bugs, is_mixed: false }
     }
 
     /// Starts the first `nodes` machines.

@@ -10,7 +10,7 @@ use violet_sim::world::host::Plan;
 #[test]
 fn a_pause_does_not_extend_the_suspicion_timeout() {
     let config = Config { partitions_log2: 6, ..Config::default() };
-    let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+    let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
     let mut world = World::new(1, vec![plan; 3], 3, Settings::default());
     (0..3).for_each(|node| world.start(node));
     world.run_for(Duration::from_secs(5));

@@ -6,7 +6,7 @@ mod leases;
 mod statistics;
 mod wide_area;
 
-use violet_base::config::{Config, RecordFormat};
+use violet_base::config::Config;
 use violet_base::metrics::Metric;
 use violet_base::time::{Duration, Instant};
 use violet_core::memcached::{BufferAllowance, Buffers, Connection, Context, Options};
@@ -36,8 +36,8 @@ fn cluster_with_bugs(settings: &str, links: Settings, bugs: Bugs) -> World {
     let flag = |name: &str| {
         settings.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
     };
-    let config = Config { format: RecordFormat::Two, ..Config::load(None, |_| None, flag).unwrap() };
-    let plan = Plan { config, skew_nanos: 0, bugs, upgraded_from: &[] };
+    let config = Config::load(None, |_| None, flag).unwrap();
+    let plan = Plan { config, skew_nanos: 0, bugs, is_mixed: false };
     let mut world = World::new(1, vec![plan; 3], 3, links).with_geometry(Geometry::SMALL);
     (0..3).for_each(|node| world.start(node));
     world.run_for(Duration::from_secs(10));

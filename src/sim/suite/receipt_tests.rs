@@ -1,4 +1,4 @@
-//! Pruning drops only what was deleted: with receipts, and beside a release that keeps none.
+//! Pruning drops only what was deleted: with receipts, and by contact times where there are none.
 
 use super::tests::check_reads_as_written;
 use violet_sim::Bugs;
@@ -33,16 +33,15 @@ passes! {
     a_deleted_value_is_not_copied_back: "receipt_missed_tombstone",
 }
 
-/// The scenario on a release without receipts. There, a restored directory that restarts again revives its write, so that part is left out.
-fn on_older_release(scenario: &str) -> String {
+/// The scenario without receipts. There, a restored directory that restarts again revives its write, so that part is left out.
+fn without_receipts(scenario: &str) -> String {
     let scenario = scenario.split("# Nor if it then restarts.").next().unwrap();
-    scenario.replace("data=yes", "data=yes release=f78e63c").replace("run 1s", "run 6s")
+    scenario.replace("data=yes", "data=yes without=receipts").replace("run 1s", "run 6s")
 }
 
 passes! {
-    on_older_release,
-    // The real release collects these tombstones, which makes the returning node prune.
-    Bugs { expiries_need_no_receipts: true, ..Bugs::default() };
+    without_receipts,
+    Bugs::default();
     data_that_no_survivor_had_stays: "power_replicas_off_for_long",
     a_newer_directory_stays: "restart_after_evicting_all",
     marked_writes_stay_through_two_restarts: "restart_twice_keeps_sole_writes",
@@ -57,34 +56,17 @@ fn check_is_needed(base: Bugs, bugs: Bugs, scenario: &str) {
 }
 
 #[test]
-fn expiries_need_no_receipts() {
-    let base = without_retention();
-    let bugs = Bugs { expiries_need_no_receipts: true, ..base };
-    check_is_needed(base, bugs, include_str!("../scenarios/expiry_without_receipts.txt"));
-    // In a large cluster, comparisons with an older member are several seconds apart.
-    let [base, bugs] = [base, bugs].map(|it| Bugs { older_members_lag: true, ..it });
-    check_is_needed(base, bugs, include_str!("../scenarios/expiry_behind_one_cut_link.txt"));
-}
-
-#[test]
-fn older_members_lag() {
-    let (base, scenario) =
-        (without_retention(), include_str!("../scenarios/return_beside_lagging_older_member.txt"));
-    check_is_needed(base, Bugs { older_members_lag: true, ..base }, scenario);
-}
-
-#[test]
 fn losses_keep_receipts() {
     let (base, scenario) = (without_retention(), include_str!("../scenarios/receipt_after_wipeout.txt"));
     check_is_needed(base, Bugs { losses_keep_receipts: true, ..base }, scenario);
 }
 
-/// Release `f78e63c` relies on the marks after a rollback.
+/// Pruning by contact times relies on the marks.
 #[test]
 fn a_write_that_skips_all_replicas_is_acknowledged_after_the_fsync_of_its_mark() {
     let is_marked = |seconds| {
         let script = format!(
-            "nodes 3 format=2 memory=short data=yes durability=sync\nlet lone a b = k.0 k.1 k.2\nput k=first via a\n\
+            "nodes 3 memory=short data=yes durability=sync\nlet lone a b = k.0 k.1 k.2\nput k=first via a\n\
              run {seconds}s\npartition a b|lone\nfsync lone 20ms\nput k=alone via lone once\npower lone\nstart lone\nrun 1s\nmarked"
         );
         // After a reservation that times out, the write and its mark share an fsync.
@@ -96,9 +78,9 @@ fn a_write_that_skips_all_replicas_is_acknowledged_after_the_fsync_of_its_mark()
 }
 
 #[test]
-fn a_run_of_an_older_release_voids_the_receipts() {
-    // A simulated older release runs this code, so it needs a bug to lose records without a note, as the real one does.
+fn a_run_without_receipts_voids_those_in_the_log() {
+    // The bug loses records without a note, as the releases without receipts did.
     let older = Bugs { losses_keep_receipts: true, ..Bugs::default() };
-    let played = play_with(include_str!("../scenarios/receipt_after_rollback.txt"), older).unwrap();
+    let played = play_with(include_str!("../scenarios/receipt_after_run_without.txt"), older).unwrap();
     assert!(played.ends_with("20 keys on 2 nodes\nsaid n2\n  none\n"), "{played}");
 }

@@ -94,8 +94,7 @@ fn large_values(cluster: &str, nodes: usize, cut: &str) -> [usize; 2] {
         format!("mc n{node} set b{key} 0 0 70000; x*70000\nmc n{node} get b{key}\nrun 1s\n")
     };
     let requests: String = (0..18).map(request).collect();
-    let played =
-        play(&format!("nodes {nodes} format=2 {cluster}\npartition {cut}\nrun 10s\n{requests}")).unwrap();
+    let played = play(&format!("nodes {nodes} {cluster}\npartition {cut}\nrun 10s\n{requests}")).unwrap();
     ["  STORED", "  VALUE"].map(|reply| played.matches(reply).count())
 }
 

@@ -47,7 +47,7 @@ fn a_node_full_of_expired_items_refuses_no_write() {
     for mode in ["", "consistency=strict"] {
         // All items expire during the pause, so the background sweep has had no time.
         let script = format!(
-            "nodes 1 memory-mib=32 batch-datagrams=112 format=2 {mode}\nmc n0 {old}mn\npause n0\nrun 30s\nresume n0\nrun 100ms\nmc n0 {new}mn"
+            "nodes 1 memory-mib=32 batch-datagrams=112 {mode}\nmc n0 {old}mn\npause n0\nrun 30s\nresume n0\nrun 100ms\nmc n0 {new}mn"
         );
         assert_eq!(play(&script).unwrap().matches("STORED").count(), 500, "{mode}");
     }
@@ -59,10 +59,8 @@ fn expiry_and_flushes_take_many_short_steps_beside_clients() {
     let flush = format!("{}mc n0 flush_all", requests(40));
     for (mode, removal) in [("", "run 19700ms"), ("consistency=strict", "run 19700ms"), ("", &flush)] {
         let sets: String = (0..60_000).map(|it| format!("set o{it} 0 20 1 noreply; x; ")).collect();
-        let script = format!(
-            "nodes 1 format=2 memcached-flush=on {mode}\nmc n0 {sets}mn\n{removal}\n{}",
-            requests(150)
-        );
+        let script =
+            format!("nodes 1 memcached-flush=on {mode}\nmc n0 {sets}mn\n{removal}\n{}", requests(150));
         let played = play(&script).unwrap();
         let keys: Vec<usize> = played
             .lines()
@@ -74,15 +72,11 @@ fn expiry_and_flushes_take_many_short_steps_beside_clients() {
 }
 
 #[test]
-fn a_full_node_keeps_the_tombstones_that_an_absent_member_lacks_unless_an_older_release_runs() {
-    for (release, tombstones) in [("", "  n0 20, n1 20\n"), ("release=7f48d71 upgraded=0", "  none\n")] {
-        let script = format!(
-            "nodes 3 memory=short {release}\nputs 20 via n0\nrun 1s\ncrash n2\nrun 3s\n\
-             removes 20 via n0\nrun 30s\nfill 9000 via n0\nrun 2s\nfill 9000 via n0\ntombstones"
-        );
-        let played = play(&script).unwrap();
-        assert!(played.ends_with(tombstones), "{played}");
-    }
+fn a_full_node_keeps_the_tombstones_that_an_absent_member_lacks() {
+    let script = "nodes 3 memory=short\nputs 20 via n0\nrun 1s\ncrash n2\nrun 3s\n\
+                  removes 20 via n0\nrun 30s\nfill 9000 via n0\nrun 2s\nfill 9000 via n0\ntombstones";
+    let played = play(script).unwrap();
+    assert!(played.ends_with("  n0 20, n1 20\n"), "{played}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn a_scan_of_a_syncing_copy_is_caught() {
 fn random_script(seed: u64, settings: &str) -> String {
     let mut rng = Rng::new(seed);
     let mut lines = vec![
-        format!("nodes 5 spares=1 scan=on format=2 {settings}"),
+        format!("nodes 5 spares=1 scan=on {settings}"),
         "sets 100 prefix=crowded length=240 partitions=2 via n0".into(),
         "sets 100 length=200 via n0".into(),
         "set loss=2%".into(),

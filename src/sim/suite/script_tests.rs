@@ -43,8 +43,8 @@ fn what_cannot_be_executed_is_named() {
     assert_eq!(error("nodes 1\nget k via n1"), "line 2: get k via n1: there is no n1");
     assert_eq!(error("nodes 1\ndance"), "line 2: dance: no such command");
     assert_eq!(
-        error("nodes 1 n0:release=old"),
-        "line 1: nodes 1 n0:release=old: release: there is no such setting"
+        error("nodes 1 n0:release=new"),
+        "line 1: nodes 1 n0:release=new: release: there is no such setting"
     );
     assert_eq!(error("nodes 1 n1:replicas=2"), "line 1: nodes 1 n1:replicas=2: no such node");
 }

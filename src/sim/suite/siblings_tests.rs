@@ -61,7 +61,7 @@ impl Cluster {
         let settings: BTreeMap<_, _> = settings.iter().copied().chain([("partitions-log2", "6")]).collect();
         let flag = |name: &str| settings.get(name).map(|value| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).expect("good settings");
-        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let mut world = World::new(seed, vec![plan; nodes], nodes, quiet()).with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(3));

@@ -11,7 +11,7 @@ use violet_sim::world::host::Plan;
 fn slow_start_is_reported_only_while_it_is_on_and_a_member_is_distant() {
     for (delay_ms, is_distant) in [(4, false), (6, true)] {
         let config = Config { partitions_log2: 6, ..Config::default() };
-        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let links = Settings { delay: Duration::from_millis(delay_ms), ..Settings::default() };
         let mut world = World::new(1, vec![plan; 2], 2, links);
         (0..2).for_each(|node| world.start(node));

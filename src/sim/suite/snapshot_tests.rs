@@ -43,7 +43,7 @@ impl Cluster {
         let data = Some("data".into());
         let config =
             Config { partitions_log2: 6, replicas: 2, reply_window_ms: 1_000, data, ..Config::default() };
-        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, upgraded_from: &[] };
+        let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs, is_mixed: false };
         let mut world = World::new(seed, (0..=nodes).map(|_| plan()).collect(), nodes, quiet())
             .with_geometry(Geometry::SMALL);
         (0..nodes).for_each(|node| world.start(node));

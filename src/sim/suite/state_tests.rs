@@ -15,8 +15,7 @@ fn unready(world: &World, node: usize) -> Option<String> {
 
 #[test]
 fn a_departed_member_stays_absent_when_idle() {
-    let plan =
-        || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+    let plan = || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
     let mut world = World::new(1, (0..4).map(|_| plan()).collect(), 4, quiet());
     (0..4).for_each(|node| world.start(node));
     world.run_for(Duration::from_secs(10));
@@ -39,7 +38,7 @@ fn a_departed_member_stays_absent_when_idle() {
 #[test]
 fn a_leaving_member_is_never_reported_down() {
     let config = Config { partitions_log2: 6, ..Config::default() };
-    let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+    let plan = || Plan { config: config.clone(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
     let mut world = World::new(1, (0..7).map(|_| plan()).collect(), 7, quiet());
     for node in 0..7 {
         world.start(node);
@@ -67,8 +66,7 @@ fn a_leaving_member_is_never_reported_down() {
 
 #[test]
 fn a_node_is_ready_with_its_data_and_stays_so_when_others_die() {
-    let plan =
-        || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+    let plan = || Plan { config: Config::default(), skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
     let mut world = World::new(1, (0..4).map(|_| plan()).collect(), 4, quiet());
     (0..4).for_each(|node| world.start(node));
     assert!(unready(&world, 0).expect("it begins").starts_with("joining: "));

@@ -391,7 +391,7 @@ fn bugs_that_show_rarely_are_found_by_their_scenarios() {
     }
 }
 
-/// Earlier releases do not hand over, so only the age of the forwarded write tells that its retry may have executed.
+/// Without a handover, only the age of the forwarded write tells that its retry may have executed.
 #[test]
 fn a_late_forward_executes_once_without_a_handover() {
     let bugs = Bugs { coordinators_do_not_hand_over: true, ..Bugs::default() };

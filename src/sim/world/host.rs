@@ -28,7 +28,6 @@ pub use reads::ReadFaults;
 
 use crate::Bugs;
 use crate::disk::Disk;
-use crate::faults::release::Release;
 use crate::world::network::Place;
 use crate::world::resources::Resources;
 use backups::BackupThreads;
@@ -136,8 +135,8 @@ pub struct Plan {
     pub skew_nanos: i64,
     /// Bugs planted in it (test builds only).
     pub bugs: Bugs,
-    /// Each of its processes may be of one of these releases instead of the current one.
-    pub upgraded_from: &'static [Release],
+    /// Each of its processes may be of the previous release instead of the current one.
+    pub is_mixed: bool,
 }
 
 /// One machine.
@@ -147,7 +146,7 @@ pub struct Host {
     pub address: SocketAddr,
     /// The member ID of its latest process.
     pub id: MemberId,
-    /// The frame versions that its next process supports, unless [`Plan::upgraded_from`] decides them.
+    /// The frame versions that its next process supports, unless [`Plan::is_mixed`] decides them.
     pub frame_versions: FrameVersions,
     /// What its process is doing.
     pub state: State,

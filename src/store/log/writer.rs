@@ -186,8 +186,6 @@ pub struct Writer {
     /// The log counts as compacted once more when this segment is freed.
     compaction_end: Option<u64>,
     live_entry_bytes: usize,
-    /// The segments up to this number are compacted however short the log is.
-    rewritten: u64,
     /// Set for `values=disk`.
     space: Option<Space>,
     /// When the disk had no room for another slot.
@@ -290,7 +288,6 @@ impl Writer {
             leaving: Vec::new(),
             compaction_end: None,
             live_entry_bytes: 0,
-            rewritten: 0,
             refused_at: None,
             retry: retry::Retry::default(),
             repair: repair::Repair::default(),
@@ -440,13 +437,6 @@ impl Writer {
         if self.plan_repair(now, log) {
             return;
         }
-        let is_written = |until| (1..=self.written).contains(&until).then_some(0);
-        if log.rewrite_until.try_update(Relaxed, Relaxed, is_written).is_ok() {
-            self.rewritten = self.newest();
-        }
-        if self.rewritten == self.newest() && !self.free.is_empty() && self.refused_at.is_none() {
-            return self.turn(now);
-        }
         let is_released = self.release.is_some_and(|(_, after)| after <= self.written);
         let must =
             is_released || self.has_outdated_mark(log) || (self.is_closing && self.unsynced_since.is_none());
@@ -594,7 +584,7 @@ impl Writer {
         let begun = self.epochs.back().map_or(newest, |last| last.segment);
         let bytes = newest.saturating_sub(begun) as usize * self.segment_bytes();
         let is_long = 0 < bytes && self.live_entry_bytes / EPOCH_SHARE <= bytes;
-        if (is_long || begun <= self.rewritten || self.has_damage_from(begun)) && may_begin(&self.epochs) {
+        if (is_long || self.has_damage_from(begun)) && may_begin(&self.epochs) {
             self.epochs.push_back(Epoch { number: log.begin_epoch(), segment: newest, begun_at: now });
         }
     }
@@ -638,10 +628,7 @@ impl Writer {
         let is_old = self.times.keep_for <= now.since(next.begun_at)
             || self.is_hurried()
             || (self.refused_at.is_some() && may_be_early);
-        ((is_long || oldest.segment <= self.rewritten || self.must_pass_damage())
-            && is_old
-            && self.release.is_none())
-        .then_some(oldest.number)
+        ((is_long || self.must_pass_damage()) && is_old && self.release.is_none()).then_some(oldest.number)
     }
 
     /// Schedules the oldest epoch's segments to be freed. No live record may have its last entry in that epoch any more.

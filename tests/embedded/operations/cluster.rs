@@ -2,7 +2,7 @@
 
 use super::entry::{PROTOCOLS, ROLES, Role};
 use super::operation::Subject;
-use super::table::{Feature, Mode};
+use super::table::Mode;
 use violet::config::Config;
 use violet::ids::Version;
 use violet::metrics::Metric;
@@ -19,8 +19,6 @@ const SETTINGS: &str = "partitions-log2=6 flush-ms=1";
 const STARTUP: Duration = Duration::from_secs(3);
 /// A healthy cluster replies within this time, even with an fsync on each replica in turn.
 const REPLY_WITHIN: Duration = Duration::from_millis(150);
-/// A memcached connection waits for the activation of items until its command times out.
-const ACTIVATION_WAIT: Duration = Duration::from_secs(3);
 /// Time for delayed confirmations, replies to duplicates, and log writes.
 const SETTLE: Duration = Duration::from_millis(30);
 const CLIENT_PORT: u16 = 7_000;
@@ -28,7 +26,6 @@ const CLIENT_PORT: u16 = 7_000;
 pub struct Cluster {
     world: World,
     keys: usize,
-    reply_within: Duration,
 }
 
 /// Bytes for a node.
@@ -58,7 +55,7 @@ impl Cluster {
             words.find_map(|word| Some(word.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
         };
         let config = Config::load(None, |_| None, flag).unwrap();
-        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), upgraded_from: &[] };
+        let plan = Plan { config, skew_nanos: 0, bugs: Bugs::default(), is_mixed: false };
         let mut world = World::new(1, vec![plan; mode.nodes], mode.nodes, quiet());
         (0..mode.nodes).for_each(|node| world.start(node));
         world.run_for(STARTUP);
@@ -68,8 +65,7 @@ impl Cluster {
         for number in 0..PROTOCOLS.len() * ROLES.len() {
             world.add_client(Client::new(number, mode.nodes, profile.clone(), None, world.seed));
         }
-        let wait = if mode.lacks.contains(&Feature::Items) { ACTIVATION_WAIT } else { Duration::ZERO };
-        Self { world, keys: 0, reply_within: REPLY_WITHIN + wait }
+        Self { world, keys: 0 }
     }
 
     /// A key of this length that has not been used.
@@ -120,7 +116,7 @@ impl Cluster {
         self.world.hosts.iter().for_each(Host::empty_cache);
         let inboxes: Vec<Inbox> =
             (0..).zip(transmissions).map(|(client, it)| self.send(client, &it)).collect();
-        let deadline = self.world.now + self.reply_within;
+        let deadline = self.world.now + REPLY_WITHIN;
         while self.world.now < deadline && inboxes.iter().any(|inbox| self.reply(inbox).is_none()) {
             self.world.run_for(Duration::from_millis(1));
         }

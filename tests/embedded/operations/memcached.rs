@@ -4,10 +4,9 @@ use super::entry::Dialect;
 use super::operation::{Operation, Outcome, Subject, text_of};
 use violet_client::Status;
 use violet_client::wire::item::Verb::{self, *};
-use violet_client::wire::item::{Command, Expiry, NOT_ACTIVATED};
+use violet_client::wire::item::{Command, Expiry};
 
 const HEADER_BYTES: usize = 24;
-const NOT_ACTIVATED_TEXT: &str = "record format 2 is not activated";
 
 /// The request; `None` if the dialect cannot express it.
 pub fn encode(dialect: Dialect, operation: Operation, subject: &Subject) -> Option<Vec<u8>> {
@@ -106,7 +105,6 @@ pub fn decode(
     let words: Vec<&str> = text.lines().next()?.split(' ').collect();
     let data: Vec<&str> = text.lines().skip(1).collect();
     match dialect {
-        _ if text.contains(NOT_ACTIVATED_TEXT) => Some(Outcome::Refused(NOT_ACTIVATED)),
         Dialect::Binary => decode_binary(verb, reply, subject),
         _ if text == "SERVER_ERROR object too large for cache\r\n" => {
             Some(Outcome::Refused(Status::InvalidValue))

@@ -3,7 +3,7 @@
 use super::entry::{Delivery, Protocol};
 use super::operation::Operation::{self, *};
 use super::operation::Outcome::{self, *};
-use violet_client::wire::item::{self, Command, Expiry, NOT_ACTIVATED, Verb};
+use violet_client::wire::item::{self, Command, Expiry, Verb};
 use violet_client::{Format, Status, Value};
 
 /// A cluster's size and settings.
@@ -18,7 +18,6 @@ pub struct Mode {
 /// What only some modes have.
 #[derive(Debug, PartialEq)]
 pub enum Feature {
-    Items,
     Siblings,
     LargeValues,
 }
@@ -35,14 +34,13 @@ macro_rules! modes {
 
 // With four nodes, each key has a node that is no replica.
 modes! {
-    one_node:             1, "format=1",                                     lacks [Items];
-    one_node_items:       1, "",                                             lacks [];
-    one_node_sync_disk:   1, "format=2 data=d durability=sync values=disk",  lacks [];
-    one_node_disk_values: 1, "format=2 data=d values=disk",                  lacks [];
+    one_node:             1, "",                                             lacks [];
+    one_node_sync_disk:   1, "data=d durability=sync values=disk",  lacks [];
+    one_node_disk_values: 1, "data=d values=disk",                  lacks [];
     one_node_strict:      1, "data=d consistency=strict",                    lacks [Siblings];
-    format_1:             4, "format=1",                                     lacks [Items];
+    format_1:             4, "format=1",                                     lacks [];
     default_cluster:      4, "",                                             lacks [];
-    quorums_and_proxy:    4, "format=2 write-rule=quorum read-rule=quorum reply-mode=proxy", lacks [];
+    quorums_and_proxy:    4, "write-rule=quorum read-rule=quorum reply-mode=proxy", lacks [];
     cache:                2, "when-full=evict replicas=1",                   lacks [];
     sync:                 4, "data=d durability=sync",                       lacks [];
     disk_values:          4, "data=d values=disk",                           lacks [];
@@ -58,7 +56,6 @@ pub fn refusal_of_mode(mode: &Mode, operation: &Operation) -> Option<Status> {
         PutSibling(_) | MergeSiblings(_) | GetSiblings if lacks(Feature::Siblings) => {
             Some(Status::UnknownCommand)
         }
-        Item(_) | IfUnchanged(_) | GetTtl if lacks(Feature::Items) => Some(NOT_ACTIVATED),
         Item(command) if is_large(command.value.bytes) && lacks(Feature::LargeValues) => {
             Some(Status::InvalidValue)
         }

@@ -16,11 +16,9 @@ const TO_INITIATOR: u8 = 1;
 /// A body that the target sends over an authenticated connection.
 const FRAME: u8 = 2;
 const REQUEST: u8 = 3;
-const STORE: u8 = 4;
 const IMPORT: u8 = 5;
 const SUMMARY_REQUEST: u8 = 6;
 const PAGE_REQUEST: u8 = 7;
-const DIGESTS: u8 = 8;
 const KEYS: u8 = 9;
 const RECORDS: u8 = 10;
 const SUMMARIES: u8 = 11;
@@ -63,19 +61,12 @@ fn check_body(tag: u8, body: &[u8]) -> Option<()> {
     let mut out = Vec::new();
     match tag {
         REQUEST => Request::decode(body)?.encode(&mut out),
-        STORE => {
-            questions::store(&mut out);
-            questions::stored(body, |record| questions::push_record(&mut out, record))?;
-        }
         IMPORT => {
             out.extend(body.iter().take(1 + size_of::<u64>()));
             import::decode_request(body, |_, record| questions::push_record(&mut out, record))?;
         }
         SUMMARY_REQUEST => out = Summary::request(&Summary::requested(body)?),
         PAGE_REQUEST => out = PageRequest::decode(body)?.encode(),
-        DIGESTS => {
-            questions::digests(body)?.iter().for_each(|leaves| questions::push_digest(&mut out, leaves))
-        }
         KEYS | RECORDS => {
             let mut answer = Answer::new(&mut out);
             let covered = if tag == KEYS {
@@ -209,14 +200,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (TO_RESPONDER, tagged(6, &request)),
         (TO_INITIATOR, tagged(6, &response)),
         (FRAME, b"body".to_vec()),
-        (REQUEST, encoded(|out| Request::Digests(vec![1, 2]).encode(out))),
-        (REQUEST, encoded(|out| Request::Keys(vec![(1, 2)]).encode(out))),
         (REQUEST, encoded(|out| Request::Records(vec![(1, key)]).encode(out))),
-        (STORE, with_records(encoded(questions::store))),
         (IMPORT, with_records(encoded(|out| import::begin_request(1, out)))),
         (SUMMARY_REQUEST, Summary::request(&[1, 2])),
         (PAGE_REQUEST, PageRequest { with_values: true, cursor: 1, ranges: vec![(1, 2)] }.encode()),
-        (DIGESTS, encoded(|out| questions::push_digest(out, &leaves))),
         (KEYS, encoded(|out| Answer::new(out).list(&listed))),
         (RECORDS, with_records(encoded(|out| Answer::new(out).cover()))),
         (SUMMARIES, encoded(|out| Summary { is_complete: true, records: 1, leaves }.encode(out))),

@@ -103,11 +103,11 @@ fn check_frame(mut fields: Reader<'_>) -> Option<()> {
 }
 
 fn seal(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
-    encoded(|out| KEY.seal((ME, envelope.newest), envelope, out, |out| out.extend(body)))
+    encoded(|out| KEY.seal(ME, envelope, out, |out| out.extend(body)))
 }
 
 fn encrypt(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
-    encoded(|out| KEY.encrypt((ME, envelope.newest, 1), envelope, out, |out| out.extend(body)))
+    encoded(|out| KEY.encrypt((ME, 1), envelope, out, |out| out.extend(body)))
 }
 
 fn check_body(body: &[u8]) -> Option<()> {

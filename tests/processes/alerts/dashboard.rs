@@ -63,8 +63,7 @@ fn every_query_parses_needs_promtool() {
 fn the_queries_and_rules_use_only_metrics_that_a_node_exposes() {
     // Between them, these two modes have every metric except the certificate's, which needs TLS.
     let modes = [(1, "--data"), (2, "--data --set replicas=1 --set backups=1")];
-    let scrape =
-        |(nodes, options)| Cluster::start(nodes, &format!("{options} --set legacy-metrics=off")).metrics(0);
+    let scrape = |(nodes, options)| Cluster::start(nodes, options).metrics(0);
     let metrics = modes.map(scrape).concat();
     let mut exposed: BTreeSet<_> = metric_names(&metrics).collect();
     exposed.insert("violet_tls_certificate_expiry_timestamp_seconds");

@@ -63,29 +63,7 @@ const WARNING: &[Case] = &[
     ("CatchingUp", NODE, &[("violet_partitions_to_copy", ZERO, ONE)]),
     ("MemoryNearlyFull", NODE, &[("violet_memory_live_bytes", "84+0x20", "86+0x20"), CAPACITY]),
     // flush_all counts as eviction in every mode.
-    (
-        "MemoryNearlyFull",
-        NODE,
-        &[
-            FULL,
-            CAPACITY,
-            (CACHE, ONE, ABSENT),
-            (STORE, ABSENT, ONE),
-            ("violet_records_evicted_total", ZERO, ONE),
-        ],
-    ),
-    // Nodes that do not report their mode.
-    ("MemoryNearlyFull", NODE, &[FULL, CAPACITY, ("violet_records_evicted_total", ONE, ZERO)]),
-    (
-        "MemoryNearlyFull",
-        NODE,
-        &[
-            FULL,
-            CAPACITY,
-            ("violet_records_evicted_total", ONE, ONE),
-            ("violet_refused_space_total", ZERO, RISING),
-        ],
-    ),
+    ("MemoryNearlyFull", NODE, &[FULL, CAPACITY, (CACHE, ONE, ABSENT), (STORE, ABSENT, ONE)]),
     ("NoFailoverCapacity", NODE, &[("violet_failover_fits", ONE, ZERO)]),
     (
         "NoFailoverCapacity",

@@ -4,7 +4,7 @@ use super::snapshots::scratch;
 use super::{Nodes, lines, wait_until};
 use sha2::{Digest, Sha256};
 use std::fs;
-use violet_client::members::import::{NodeStatus, STATUS};
+use violet_client::members::import::{self, NodeStatus, STATUS};
 use violet_client::members::line::Line;
 use violet_client::members::{Version, key, questions};
 
@@ -77,7 +77,7 @@ fn a_write_from_just_after_the_floor_outlives_a_load() {
         is_set: false,
     };
     let mut request = Vec::new();
-    questions::store(&mut request);
+    import::begin_request(nodes.placement().version(), &mut request);
     questions::push_record(&mut request, &record);
     Line::open(nodes.addresses[0], &key::development()).unwrap().ask(&request).unwrap();
     nodes.check("load", &dated(&lines(1..3, "old"), LONG_AGO_NANOS), 0, "1 applied; 1 skipped");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use violet_client::members::line::Line;
 use violet_client::members::questions::{self, Copied};
-use violet_client::members::{Version, key};
+use violet_client::members::{Version, import, key};
 use violet_client::{Key, Value};
 
 #[track_caller]
@@ -86,7 +86,7 @@ fn a_dump_takes_the_newest_of_differing_replicas() {
     let mut nodes = Nodes::start(2, 2);
     nodes.check("load", &lines(0..100, "old").replace('}', ",\"written\":\"5.1\"}"), 0, "");
     let (placement, mut request) = (nodes.placement(), Vec::new());
-    questions::store(&mut request);
+    import::begin_request(placement.version(), &mut request);
     for number in 0..100 {
         let key = Key::parse(format!("k{number}").as_bytes()).unwrap();
         let (partition, version) =

@@ -10,7 +10,7 @@ use violet::peer::greeting::ClusterConfig;
 use violet::time::{Duration, Instant};
 use violet_client::members::import::{self, NodeStatus, Outcome, STATUS};
 use violet_client::members::line::Line;
-use violet_client::members::questions::{self, Copied, Kept};
+use violet_client::members::questions::{self, Copied};
 use violet_client::members::{MemberId, Version, key};
 use violet_client::wire::VALUE_BYTES_MAX;
 use violet_client::{Key, Value};
@@ -18,13 +18,6 @@ use violet_client::{Key, Value};
 fn record(time: u64, bytes: &[u8]) -> Copied<'_> {
     let (key, value) = (Key::parse(b"k").unwrap(), Some(Value { bytes, version: 0 }));
     Copied { partition: 0, key, version: Version { time, writer: 1 }, value, is_set: false }
-}
-
-fn legacy_request(record: &Copied<'_>) -> Vec<u8> {
-    let mut request = Vec::new();
-    questions::store(&mut request);
-    questions::push_record(&mut request, record);
-    request
 }
 
 #[test]
@@ -44,6 +37,7 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         huge_pages: false,
     };
     let node = Control::start(&config, &boot, Arc::default()).node;
+    node.states().advance_join(violet::replica::state::Join::Joined);
     // The writer opens the log and is never run.
     let _writer = Writer::begin(
         &log,
@@ -51,21 +45,22 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         boot.now,
         Times { flush_after: Duration::ZERO, keep_for: Duration::ZERO },
     );
-    let mut response = Vec::new();
-    for time in 1..200 {
+    let (layout, partition) = (node.view().layout(), node.view().partition_of(b"k"));
+    let load = |time| {
+        let (mut request, mut response) = (Vec::new(), Vec::new());
+        import::begin_request(layout, &mut request);
+        questions::push_record(&mut request, &Copied { partition, ..record(time, &[0; 10_000]) });
         assert!(node.bulk.answer_bulk(
             MemberId::PROGRAM,
-            &legacy_request(&record(time, &[0; 10_000])),
+            &request,
             &mut |_, _, _| unreachable!(),
             &mut response
         ));
-    }
-    assert!(
-        node.bulk.should_delay_bulk(&legacy_request(&record(1, b"v")))
-            && !node.bulk.should_delay_bulk(&STATUS)
-    );
-    assert_eq!(response[0], Kept::Stored.code());
-    assert!(response[60..].iter().all(|code| *code == Kept::Refused.code()), "{response:?}");
+        import::decode_response(&response).unwrap().0[0]
+    };
+    let outcomes: Vec<_> = (1..200).map(load).collect();
+    assert_eq!(outcomes[0], Outcome::Stored);
+    assert!(outcomes[60..].iter().all(|outcome| *outcome == Outcome::Busy), "{outcomes:?}");
 }
 
 #[test]
@@ -88,7 +83,6 @@ fn a_node_checks_layout_clock_and_size() {
         questions::push_record(&mut request, &Copied { partition, ..record });
         assert_eq!(import::decode_response(&line.ask(&request).unwrap()).unwrap().0, [expected]);
     }
-    assert_eq!(line.ask(&legacy_request(&future)).unwrap(), [Kept::Stored.code()]);
     nodes.client.put(b"k", b"later", 0).unwrap();
     assert!(NodeStatus::decode(&line.ask(&STATUS).unwrap()).unwrap().time < future.version.time);
 }

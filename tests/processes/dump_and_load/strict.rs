@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::process::Stdio;
 use violet_client::members::import::{self, Outcome};
 use violet_client::members::line::Line;
-use violet_client::members::questions::{self, Copied, Kept};
+use violet_client::members::questions::{self, Copied};
 use violet_client::members::{Version, key};
 use violet_client::{Client, Key, Value};
 
@@ -104,14 +104,12 @@ fn a_load_keeps_newer_values_and_restores_deleted_keys() {
     let (placement, value) = (nodes.placement(), Some(Value { bytes: b"v", version: 0 }));
     let (partition, version) = (placement.partition_of(b"k") as u16, Version { time: 1, writer: 1 });
     let record = Copied { partition, key: Key::parse(b"k").unwrap(), version, value, is_set: false };
-    let [mut current, mut legacy] = [Vec::new(), Vec::new()];
-    import::begin_request(placement.version(), &mut current);
-    questions::store(&mut legacy);
-    [&mut current, &mut legacy].into_iter().for_each(|request| questions::push_record(request, &record));
+    let mut request = Vec::new();
+    import::begin_request(placement.version(), &mut request);
+    questions::push_record(&mut request, &record);
     for node in &nodes.addresses {
         let mut line = Line::open(*node, &key::development()).unwrap();
-        assert_eq!(import::decode_response(&line.ask(&current).unwrap()).unwrap().0, [Outcome::NotReplica]);
-        assert_eq!(line.ask(&legacy).unwrap(), [Kept::Refused.code()]);
+        assert_eq!(import::decode_response(&line.ask(&request).unwrap()).unwrap().0, [Outcome::NotReplica]);
     }
     nodes.check("get k", "", 1, "");
 

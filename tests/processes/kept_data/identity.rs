@@ -102,7 +102,6 @@ fn members_keep_their_ids_on_new_addresses_and_copies_stay_out() {
     let nodes = start_cluster(&directories, "");
     client(nodes[0].address).put(b"k", b"live", 0).expect("it answers");
     let (before, first_address) = (identities(&nodes), nodes[0].address);
-    assert_eq!(nodes[0].stats()["rollback_possible"], true);
     nodes.into_iter().for_each(Node::stop);
     let copy = root.path().join("copy");
     std::fs::create_dir(&copy).expect("a directory");
@@ -113,7 +112,6 @@ fn members_keep_their_ids_on_new_addresses_and_copies_stay_out() {
     // A node that waited for the old addresses would outlast the test.
     let nodes = start_cluster(&directories, "--await-members-s 600 --forget-after-ms 600000");
     assert_eq!(identities(&nodes), before);
-    assert_eq!(nodes[0].stats()["rollback_possible"], false);
 
     let drill = Node::start(&copy, free_address(), "--separate-cluster drill --await-members-s 600");
     drill.await_members(1);

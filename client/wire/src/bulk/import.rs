@@ -1,8 +1,7 @@
 //! The bulk requests behind `violet-client load`.
 //!
 //! The loader reads every node's [`NodeStatus`], chooses each record's version, and sends the same record to all its
-//! replicas. Nodes up to early 0.1.0 close the connection on these requests; use [`super::questions::store`]
-//! with them. Nodes with `consistency=strict` refuse the records; use [`super::strict`] with them.
+//! replicas. Nodes with `consistency=strict` refuse the records; use [`super::strict`] with them.
 
 use super::Version;
 use super::fields::{Reader, push_u64};
@@ -18,7 +17,7 @@ pub const AHEAD_NANOS_MAX: u64 = 500_000_000;
 /// Follows the [`NodeStatus`] of a node with `when-full=evict`, in the place of [`super::strict::STATUS_MARK`].
 pub const CACHE_MARK: u8 = 2;
 
-/// Whether a response to [`STATUS`] comes from a node that evicts when it is full. Late 0.1.0 does not report that.
+/// Whether a response to [`STATUS`] comes from a node that evicts when it is full.
 #[must_use]
 pub fn is_cache(response: &[u8]) -> bool {
     let mut fields = Vec::new();
@@ -137,12 +136,4 @@ pub fn decode_response(response: &[u8]) -> Option<(Vec<Outcome>, bool)> {
     let (is_rebalancing, codes) = response.split_last()?;
     let outcomes = codes.iter().copied().map(Outcome::of_code);
     Some((outcomes.collect::<Option<_>>()?, *is_rebalancing != 0))
-}
-
-/// Moves a version from before a wipeout to just after it, below all later writes. The original time becomes the
-/// tie-breaker, so records from different dumps keep their order. All results share one time, so a cache evicts them
-/// together.
-#[must_use]
-pub fn after_wipeout(version: Version, wiped_at: u64) -> Version {
-    if wiped_at < version.time { version } else { Version { time: wiped_at + 1, writer: version.time } }
 }

@@ -1,7 +1,6 @@
 //! The bulk request that recovers a strict cluster from a lost voter majority or lost chains.
 //!
-//! The request is the kind and a flag that accepts the loss. Without the flag the node only plans. Older nodes close the
-//! connection.
+//! The request is the kind and a flag that accepts the loss. Without the flag the node only plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

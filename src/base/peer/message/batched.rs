@@ -55,7 +55,7 @@ pub struct ReadResult<'a> {
 pub enum Finding<'a> {
     /// The replica may serve the key, and has no value for it.
     Miss,
-    /// Since version 8: the replica has no value, and its copy of the partition is complete.
+    /// The replica has no value, and its copy of the partition is complete.
     Absent,
     /// The value that was asked for.
     Value {

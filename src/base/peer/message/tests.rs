@@ -50,8 +50,6 @@ fn samples() -> Vec<Message<'static>> {
         },
         Message::Stored { token: 2, outcome: WriteOutcome::BelowWipe(6), existed: true },
         Message::Stored { token: 2, outcome: WriteOutcome::NoSpace, existed: false },
-        Message::Undo { token: 3, key, version, request, tombstone: None },
-        Message::Undone { token: 3 },
         Message::Read {
             token: 4,
             role: ReadRole::Confirm,
@@ -76,8 +74,6 @@ fn samples() -> Vec<Message<'static>> {
             round: 1,
             hints: 2,
             remembers: true,
-            seen_at: 4,
-            outlived: b"bits",
             replaced: 3,
             layouts: MemberLists(b"\x01\0ABCDEFGH"),
         },
@@ -184,20 +180,11 @@ fn samples_3() -> Vec<Message<'static>> {
         Message::Echo { stamp: 4, queued_us: Some(5), received: None },
         Message::Writes { token: 1, entries: entries.leak() },
         Message::WritesStored { token: 1, outcome: GroupOutcome { applied: 3, existed: 2, failed: 4 } },
-        Message::Undo {
-            token: 3,
-            key: Key::parse(b"a key").expect("short enough"),
-            version: Version { time: 7, writer: 9 },
-            request: RequestKey(5),
-            tombstone: Some(Version { time: 6, writer: 8 }),
-        },
         Message::HintsLeft {
             times: Some((5, 6)),
             round: 1,
             hints: 2,
             remembers: true,
-            seen_at: 0,
-            outlived: b"",
             replaced: 3,
             layouts: MemberLists(b""),
         },
@@ -215,7 +202,7 @@ fn samples_3() -> Vec<Message<'static>> {
     samples
 }
 
-/// The forms that record format 2 adds.
+/// The forms for items.
 fn samples_5() -> Vec<Message<'static>> {
     let (version, request) = (Version { time: 7, writer: 9 }, RequestKey(5));
     let value = violet_wire::Value { bytes: b"value", version: 1 };
@@ -427,6 +414,27 @@ fn messages_survive_the_wire_and_cut_ones_do_not() {
             }
         }
     }
+}
+
+#[test]
+fn the_retired_fields_of_hints_left_are_skipped() {
+    let fields = [
+        &[14][..],
+        &1_u64.to_le_bytes(),
+        &2_u64.to_le_bytes(),
+        &[1],
+        &4_u64.to_le_bytes(),
+        b"\x04\0bits\x03",
+    ];
+    let expected = Message::HintsLeft {
+        times: None,
+        round: 1,
+        hints: 2,
+        remembers: true,
+        replaced: 3,
+        layouts: MemberLists(b""),
+    };
+    assert_eq!(Message::decode(&fields.concat()), Some(expected));
 }
 
 fn recorded(samples: Vec<Message<'_>>) -> String {

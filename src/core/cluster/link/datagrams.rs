@@ -183,11 +183,7 @@ impl Link {
         if is_bundled(message, outbox) {
             return self.stage(stamp, (member, lane), kind, outbox, write);
         }
-        let sent = self.seal_in_place(
-            &Route { member, lane, stamp, is_encrypted: self.encrypts_for(&member.peer), path: Path::Direct },
-            outbox,
-            write,
-        );
+        let sent = self.seal_in_place(&Route { member, lane, stamp, path: Path::Direct }, outbox, write);
         count_frames(outbox, kind, sent);
         member.peer.flow.window.on_sent(sent.bytes);
     }

@@ -87,14 +87,14 @@ fn a_stream_stops_at_its_window_and_starts_a_message_again_on_a_new_connection()
     let (mut stream, rtt) = (Stream::default(), rtt_of(&[10]));
     push(&mut stream.queue, Class::Write, 1, 1 << 20, &Arc::default());
     assert!(stream.should_connect(at(0)));
-    stream.on_connecting(at(0), true);
+    stream.on_connecting(at(0));
     stream.on_open(at(20));
     while stream.next(at(20), &rtt, STALE_AFTER).is_some() {}
     assert!((256 << 10..300 << 10).contains(&stream.in_flight_bytes), "{}", stream.in_flight_bytes);
     stream.on_acknowledged(at(40), &rtt);
     assert!(!stream.on_closed(at(50)) && stream.should_connect(at(50)));
     assert_eq!((stream.queue.bytes(), stream.in_flight_bytes), (1 << 20, 0));
-    stream.on_connecting(at(50), true);
+    stream.on_connecting(at(50));
     assert!(!stream.review(at(2_000), &rtt, true) && stream.review(at(2_200), &rtt, true));
     assert!(stream.is_broken() && !stream.is_busy() && stream.connection == Connection::Closed);
 }

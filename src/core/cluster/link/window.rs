@@ -121,7 +121,7 @@ impl Window {
         probes.unanswered.push_front(probes.last);
     }
 
-    /// Takes the echo of the probe that was sent at `stamp`. A member of an older release reports no `received` frames.
+    /// Takes the echo of the probe that was sent at `stamp`. 0.7.0 reports no `received` frames to a member that it has not heard.
     pub(super) fn on_echo(&self, now: Instant, stamp: Instant, received: Option<u32>, rtt: &Rtt) {
         let probes = &mut *self.probes.lock();
         let Some(place) = probes.unanswered.iter().position(|marker| marker.at == stamp) else { return };

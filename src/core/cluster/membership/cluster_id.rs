@@ -8,9 +8,9 @@
 //! A member that has received no ID generates one. Invariant: a member's ID only decreases, so all converge on the
 //! lowest. The high bits of an ID say how the cluster was [founded](Founded).
 //!
-//! Those bits are `0xfffffffe` if it was founded with items, and `0xffffffff` while that is undecided. The ID carries
-//! this because every release stores and gossips it. A merge keeps the lower ID, so an older cluster wins over a new
-//! one, and both win over nodes that have reached too few seeds to decide.
+//! Those bits are `0xfffffffe` if `scan=auto` lists key names, and `0xffffffff` while that is undecided. A merge keeps the lower
+//! ID, so a cluster with private key names wins over one without, and both win over nodes that have reached too few seeds to
+//! decide. An empty node therefore never replaces a cluster's ID.
 
 use super::compare::{Comparison, KIND_FOCA};
 use super::{FocaRuntime, ListingReason, Membership, Name, SEED_GRACE};
@@ -21,21 +21,19 @@ use violet_base::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// How a cluster was founded, in the order of the IDs: in a merge, the earlier variant wins.
-///
-/// Every release stores and relays the ID, so this needs no message or log entry of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Founded {
-    /// By an earlier release, or with `format=1`.
-    WithoutItems,
+    /// With `format=1`, or before there were scans. Its key names stay private under `scan=auto`.
+    Private,
     /// By a quorum of empty nodes.
-    WithItems,
-    /// Not yet, or by so few empty nodes that the silent seeds may be an older cluster.
+    Scannable,
+    /// Not yet, or by so few empty nodes that the silent seeds may be an existing cluster.
     Undecided,
 }
 
 impl Founded {
-    /// The high halves of the IDs. An earlier release draws all 64 bits, and hits one of these with a probability of 2^-31.
-    const WITH_ITEMS: u64 = 0xffff_fffe;
+    /// The high halves of the IDs. The oldest stored IDs have 64 random bits, and hit one of these with a probability of 2^-31.
+    const SCANNABLE: u64 = 0xffff_fffe;
     const UNDECIDED: u64 = 0xffff_ffff;
 
     /// Decodes from a cluster ID how the cluster was founded.
@@ -44,16 +42,16 @@ impl Founded {
         match cluster >> u32::BITS {
             _ if cluster == 0 => Self::Undecided,
             Self::UNDECIDED => Self::Undecided,
-            Self::WITH_ITEMS => Self::WithItems,
-            _ => Self::WithoutItems,
+            Self::SCANNABLE => Self::Scannable,
+            _ => Self::Private,
         }
     }
 
     /// Makes a cluster ID that encodes this variant.
     fn id(self, random: u64) -> u64 {
         match self {
-            Self::WithoutItems => random.clamp(1, (Self::WITH_ITEMS << u32::BITS) - 1),
-            Self::WithItems => Self::WITH_ITEMS << u32::BITS | random >> u32::BITS,
+            Self::Private => random.clamp(1, (Self::SCANNABLE << u32::BITS) - 1),
+            Self::Scannable => Self::SCANNABLE << u32::BITS | random >> u32::BITS,
             Self::Undecided => Self::UNDECIDED << u32::BITS | random >> u32::BITS,
         }
     }
@@ -262,7 +260,7 @@ mod tests {
     #[test]
     fn an_id_tells_its_founding_and_the_older_cluster_has_the_lower_one() {
         let mut ids = Vec::new();
-        for founded in [Founded::WithoutItems, Founded::WithItems, Founded::Undecided] {
+        for founded in [Founded::Private, Founded::Scannable, Founded::Undecided] {
             let extremes = [0, u64::MAX].map(|random| founded.id(random));
             assert_eq!(extremes.map(Founded::of), [founded; 2]);
             ids.extend(extremes);

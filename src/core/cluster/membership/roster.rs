@@ -2,7 +2,7 @@
 //!
 //! A seed is only an address. It counts as a member under the ID that derives from it, so that a new cluster has its layout
 //! from the first second, and is withdrawn once that guess is refuted. A member that has left or was forgotten gets a
-//! tombstone: a Down record one generation later, with a reserved incarnation. Every release relays such a record unchanged,
+//! tombstone: a Down record one generation later, with a reserved incarnation. Gossip relays such a record unchanged,
 //! and a new process of that member supersedes it.
 //!
 //! Invariant: an ID has one entry, which is never removed. Placement needs the same list everywhere, and a removed entry

@@ -3,7 +3,6 @@
 use super::pulling::Running;
 use super::scanning::Scanning;
 use crate::cluster::Turn;
-use std::collections::BTreeMap;
 use violet_base::ids::{Generation, MemberId};
 use violet_base::sorted::{VecMap, VecSet};
 use violet_base::time::{Duration, Instant};
@@ -27,8 +26,8 @@ pub(super) struct Partner {
     /// Partitions in which the peer has records that could not be copied, and when the copy is retried.
     pub(super) uncopied: VecSet<u16>,
     pub(super) retry_at: Instant,
-    /// The last `verified_at` of each partition of which the peer is no longer a replica.
-    pub(super) copied_until: BTreeMap<u16, Instant>,
+    /// The partitions of which the peer is no longer a replica.
+    pub(super) former: VecSet<u16>,
     pub(super) running: Vec<Running>,
     /// When any running pull last had a response. The pulls share a connection, and wait for each other.
     pub(super) responded_at: Instant,
@@ -98,7 +97,7 @@ impl Partner {
         self.has_restarted = self.supports_proofs;
         self.checksum_exchange = Default::default();
         self.offered.clear();
-        self.copied_until.clear();
+        self.former.clear();
         self.tombstones_from = 0;
         self.unanswered_since = None;
         self.answer_took = Duration::ZERO;

@@ -14,7 +14,7 @@ use violet_store::storage::running_checksum::Checkpoint;
 use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Starts the log entry like an [annex](super::annex_of) of another kind, which release 0.4.0 ignores.
+/// Starts the log entry like an [annex](super::annex_of) of another kind.
 const PREFIX: [u8; 3] = [3, 0, 2];
 /// Keeps a log entry far below its limit.
 const PARTITIONS_PER_ENTRY: usize = 256;
@@ -136,8 +136,8 @@ impl Receipts {
         }
     }
 
-    /// Notes the loads of a member from which old values of these partitions arrive. Release 0.4.0 and earlier report none, so
-    /// any of their values may have been loaded.
+    /// Notes the loads of a member from which old values of these partitions arrive. Without a report,
+    /// any of its values may have been loaded.
     pub(super) fn inherit_loads(
         &self,
         state: &mut ReceiptState,

@@ -65,8 +65,8 @@ pub struct ReceiptReport {
     checkpoint: Checkpoint,
     untracked_until: Checkpoint,
     run: CopyId,
-    /// What each copy's ID adds to `run`. Since frame version 10, each copy's [`Loads`] follow; the last apply to all
-    /// further copies. Release 0.4.0 ignores them.
+    /// What each copy's ID adds to `run`. Each copy's [`Loads`] follow; the last apply to all
+    /// further copies.
     losses: Vec<u64>,
     receipts: Table,
     /// Each copy's digest root, and its running checksum at the checkpoint.

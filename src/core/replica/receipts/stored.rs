@@ -46,8 +46,7 @@ pub fn salvage_note() -> Vec<u8> {
     encode(&Note::Salvaged, Vec::new())
 }
 
-/// Marks an annex: an empty [`Note::Raised`], then a nonzero byte that cannot be padding. Release 0.4.0 ignores what
-/// follows a note, but treats an unknown note as damage.
+/// Marks an annex: an empty [`Note::Raised`], then a nonzero byte that cannot be padding.
 const ANNEX_PREFIX: [u8; 3] = [3, 0, 1];
 
 /// The bytes that [`Receipts::log_annex`] has put into an entry, with the entry's padding.
@@ -212,7 +211,8 @@ impl Receipts {
             state.table = replayed.table;
             own.0.into_iter().for_each(|row| _ = state.table.raise(row));
         }
-        state.untracked_until = replayed.untracked_until.max(state.table.trim());
+        state.untracked_until = replayed.untracked_until;
+        self.trim(&mut state);
         self.log_state(&mut state);
     }
 
@@ -264,7 +264,7 @@ impl Receipts {
         }
     }
 
-    /// Logs state that all earlier releases skip.
+    /// Logs state in an annex.
     pub(crate) fn log_annex(&self, state: &impl Serialize) {
         if self.journal.keeps_data() {
             self.journal.note(&Entry::Receipts { note: &encode(state, ANNEX_PREFIX.to_vec()) });

@@ -32,7 +32,7 @@ pub(super) struct Receipt {
 #[serde(from = "Vec<Receipt>", into = "Vec<Receipt>")]
 pub(super) struct Table(pub(super) Vec<Receipt>);
 
-/// In the log and on the wire, the expendable rows follow an empty one, which release 0.4.0 ignores.
+/// In the log and on the wire, the expendable rows follow an empty one.
 impl From<Table> for Vec<Receipt> {
     fn from(table: Table) -> Self {
         let (mut expendable, mut rows): (Self, Self) = table.0.into_iter().partition(|row| row.is_expendable);

@@ -39,8 +39,8 @@ pub(in crate::replica) fn respond(source: &Replica, request: &[u8]) -> Vec<u8> {
 /// Pulls at a checkpoint, and calls `meanwhile` after each response.
 fn pull_while(target: &Replica, source: &Replica, at: u32, meanwhile: impl Fn()) {
     source.receipts.close_checkpoint(Checkpoint(at));
-    let (mut pull, request) = Pull::begin([(0, true)].into_iter(), true);
-    let mut step = Step::Ask(pull.with_reports(&request));
+    let (mut pull, request) = Pull::begin([(0, true)].into_iter());
+    let mut step = Step::Ask(request);
     while let Step::Ask(request) = step {
         step = pull.on_answer(target, &respond(source, &request));
         meanwhile();

@@ -6,8 +6,7 @@ use crate::replica::{hint::Hints, listing, witness::Witnesses};
 use std::sync::Arc;
 use violet_base::ids::{Form, Version};
 use violet_base::peer::bulk::FRAME_BYTES_MAX;
-use violet_base::peer::transfer::Answer;
-use violet_store::storage::{Budget, chunks::Chunks, ram::Ram};
+use violet_store::storage::{Budget, chunks::Chunks, digest::leaf_of, ram::Ram};
 use violet_wire::Value;
 
 const PAYLOAD_BYTES: usize = 32 + 30;
@@ -21,7 +20,8 @@ fn replica(memory_mib: usize, keys: usize) -> Replica {
         Journal::new(None, None),
         Hints::new(Arc::clone(&budget), 0),
         Witnesses::new(budget, 1),
-    );
+    )
+    .with_receipts(64, keys as u64);
     let all = (0..).map(|number| Key::parse(format!("{number:032}").as_bytes()).unwrap());
     for key in all.filter(|key| leaf_of(key) == 0).take(keys) {
         let (version, value) = (Version { time: 1, writer: 1 }, Some(Value { bytes: &[7; 30], version: 0 }));
@@ -31,18 +31,22 @@ fn replica(memory_mib: usize, keys: usize) -> Replica {
 }
 
 fn respond(source: &Replica, request: &[u8]) -> Option<Vec<u8>> {
+    let answer = |request: &[u8], out: &mut Vec<u8>| {
+        listing::answer(source, &|_| true, &mut |_, _, _| unreachable!(), request, out)
+    };
     let mut response = Vec::new();
-    listing::answer(source, &|_| true, &mut |_, _, _| unreachable!(), request, &mut response)
-        .then_some(response)
+    let is_answered = match Wrapped::decode(request) {
+        Some(wrapped) => {
+            source.receipts.answer_wrapped(&wrapped, &mut response, |out| answer(wrapped.request, out))
+        }
+        None => answer(request, &mut response),
+    };
+    is_answered.then_some(response)
 }
 
 /// The outcome and the bytes transferred; `None` if the source refused a request.
-fn pull(
-    target: &Replica,
-    is_paged: bool,
-    source: impl Fn(&[u8]) -> Option<Vec<u8>>,
-) -> Option<(Outcome, usize)> {
-    let (mut pull, mut request) = Pull::begin([(0, true)].into_iter(), is_paged);
+fn pull(target: &Replica, source: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<(Outcome, usize)> {
+    let (mut pull, mut request) = Pull::begin([(0, true)].into_iter());
     let mut bytes = 0;
     loop {
         let response = source(&request)?;
@@ -61,7 +65,7 @@ fn a_leaf_of_many_pages_is_copied_whole_for_less_than_twice_its_payload() {
     let source = replica(8, 10_000);
     for present in [0, 4_000, 6_000] {
         let target = replica(8, present);
-        let (outcome, bytes) = pull(&target, true, |request| respond(&source, request)).unwrap();
+        let (outcome, bytes) = pull(&target, |request| respond(&source, request)).unwrap();
         assert_eq!((outcome, target.digest(0)), (Outcome::Complete, source.digest(0)));
         assert!(bytes < 2 * 10_000 * PAYLOAD_BYTES, "{bytes}");
     }
@@ -70,32 +74,7 @@ fn a_leaf_of_many_pages_is_copied_whole_for_less_than_twice_its_payload() {
 #[test]
 fn refused_records_make_a_copy_incomplete() {
     let (source, target) = (replica(8, 20_000), replica(3, 0));
-    assert_eq!(pull(&target, true, |request| respond(&source, request)).unwrap().0, Outcome::Refused);
-}
-
-#[test]
-fn a_reader_that_cannot_page_gets_a_whole_leaf_or_an_error() {
-    let (source, target) = (replica(8, 4_000), replica(8, 0));
-    pull(&target, false, |request| respond(&source, request)).unwrap();
-    assert_eq!(target.digest(0), source.digest(0));
-    let source = replica(8, 5_000);
-    assert_eq!(pull(&target, false, |request| respond(&source, request)), None);
-}
-
-#[test]
-fn a_listing_that_an_old_release_truncated_is_not_trusted() {
-    let source = replica(8, 2_000);
-    let old_release = |request: &[u8]| {
-        let mut response = respond(&source, request)?;
-        if let Some(Request::Keys(_)) = Request::decode(request) {
-            let (_, listed) = transfer::keys(&std::mem::take(&mut response))?;
-            let mut answer = Answer::new(&mut response);
-            listed[..LEGACY_LEAF_KEYS_MAX].iter().for_each(|entry| answer.list(entry));
-            answer.cover();
-        }
-        Some(response)
-    };
-    assert_eq!(pull(&replica(8, 0), false, old_release).unwrap().0, Outcome::Unverified);
+    assert_eq!(pull(&target, |request| respond(&source, request)).unwrap().0, Outcome::Refused);
 }
 
 #[test]
@@ -133,7 +112,7 @@ fn a_sibling_merge_that_does_not_fit_keeps_the_set_and_is_retried() {
     let fillers = (0..5_000_u32).map(|number| Key::parse(&number.to_le_bytes()).unwrap());
     fillers.clone().for_each(|filler| _ = write(&target, filler, 1, &[0; 1_000], false));
     assert_eq!(add_sibling(&target, 20), WriteOutcome::NoSpace);
-    let outcome = || pull(&target, true, |request| respond(&source, request)).unwrap().0;
+    let outcome = || pull(&target, |request| respond(&source, request)).unwrap().0;
     assert_eq!((outcome(), held()), (Outcome::Unverified, 1));
     fillers.for_each(|filler| target.forget_record(0, &filler, Version { time: 1, writer: 1 }));
     assert_eq!((outcome(), held()), (Outcome::Complete, 2));
@@ -162,7 +141,7 @@ fn a_return_costs_what_was_missed_and_a_wrong_start_only_speed() {
     }
     let [right, late, early] = [50, 60, 0].map(|seconds| {
         let (target, mut bytes) = (replica(8, 10_000), 0);
-        let (mut pull, request) = Pull::begin([(0, true)].into_iter(), true);
+        let (mut pull, request) = Pull::begin([(0, true)].into_iter());
         pull.current_until = Some(Instant::from_nanos(seconds * SECOND));
         let mut step = Step::Ask(request);
         while let Step::Ask(request) = step {

@@ -25,7 +25,6 @@ pub mod replicate;
 pub mod reservation;
 pub mod restart;
 pub mod siblings;
-pub mod undo;
 pub mod write_op;
 pub mod write_timeout;
 

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn destinations_have_the_encoding_of_earlier_releases() {
+    fn the_encoding_of_destinations_is_stable() {
         let internal = [
             (ReplyTo::BatchSlot { batch: 1 << 40, place: 0 }, "[100::100:0:0]:1"),
             (ReplyTo::BatchSlot { batch: u64::MAX, place: 63 }, "[100::ffff:ffff:ffff:ffff]:64"),

@@ -1,6 +1,6 @@
 //! The options of memcached's meta protocol that an item command has no field for.
 //!
-//! They travel in a field that the verb does not use, under a verb of their own, so that an older coordinator cannot execute the
+//! They travel in a field that the verb does not use, under a verb of their own, so that no coordinator can execute the
 //! command without them. Only a node's memcached port may send those verbs.
 //!
 //! ```text

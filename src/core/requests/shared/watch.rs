@@ -45,10 +45,10 @@ pub struct Watch {
     watchers: Mutex<VecMap<Subscription, Watcher>>,
 }
 
-/// Identifies a watcher. Older clients send no ID, so those with the same filters share their buffers.
+/// Identifies a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Subscription {
-    id: Option<u64>,
+    id: u64,
     /// The key to trace.
     key: Option<Key>,
     /// The threshold of the slow log.
@@ -126,11 +126,11 @@ impl Watch {
     /// In the query, `watcher` is an ID that the client chose, `over_ms` enables the slow log, and `key` (hex) selects
     /// the key to trace. With neither filter, hot keys are counted; `fresh` resets them. `stop` ends the lease.
     ///
-    /// Over the limit the answer has an `error`. Older clients would ignore it, so they get `None`.
+    /// Over the limit the answer has an `error`. A query without an ID gets `None`.
     #[must_use]
     pub fn ask(&self, now: Instant, question: &Json) -> Option<Json> {
         let subscription = Subscription {
-            id: question["watcher"].as_u64(),
+            id: question["watcher"].as_u64()?,
             key: question["key"].as_str().and_then(from_hex).and_then(|key| Key::parse(&key).ok()),
             over: question["over_ms"].as_u64().map(Duration::from_millis),
         };
@@ -139,7 +139,7 @@ impl Watch {
         let is_new = !watchers.contains_key(&subscription);
         if is_new && !make_room(&mut watchers, now) {
             let error = format!("too many watchers (limit {WATCHERS_MAX}); end another hot, slow or follow");
-            return subscription.id.map(|_| json!({ "error": error }));
+            return Some(json!({ "error": error }));
         }
         let mut collected = watchers.remove(&subscription).unwrap_or_default();
         if question["fresh"] == true {
@@ -384,16 +384,15 @@ mod tests {
     #[test]
     fn concurrent_watchers_each_get_all_of_their_events() {
         let watch = Watch::default();
-        // Those without an ID are older clients.
         let questions = [
             json!({ "watcher": 1, "key": "61" }),
             json!({ "watcher": 2, "key": "61" }),
-            json!({ "key": "61" }),
-            json!({ "key": "62" }),
+            json!({ "watcher": 6, "key": "61" }),
+            json!({ "watcher": 7, "key": "62" }),
             json!({ "watcher": 3, "over_ms": 1 }),
-            json!({ "over_ms": 9 }),
+            json!({ "watcher": 8, "over_ms": 9 }),
             json!({ "watcher": 4 }),
-            json!({}),
+            json!({ "watcher": 9 }),
         ];
         let poll = |question: &Json| {
             let answer = watch.ask(at(1), question).unwrap();

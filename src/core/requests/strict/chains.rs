@@ -102,7 +102,7 @@ pub enum Change {
     FoundWithLogs(Founding),
     /// An update that also changes the masters' logs.
     UpdateLogs(Update, LogUpdate),
-    /// An update with each partition's result of comparing copies. Since frame version 6.
+    /// An update with each partition's result of comparing copies.
     Resume(Update, Vec<Choice>),
 }
 

@@ -18,10 +18,9 @@ pub(super) struct Panel {
     pub queries: &'static [(&'static str, &'static str)],
 }
 
-/// The table at the top: the number of nodes in each mode and release. Nodes older than 0.2.0 report only the release.
+/// The table at the top: the number of nodes in each mode and release.
 pub(super) const MODES: &str = "count by ($clusters, version, consistency, durability, when_full, values, replicas, backups) \
-    (violet_mode_info{$nodes} * on ($clusters, instance) group_left (version) violet_build_info{$nodes} \
-    or on ($clusters, instance) violet_build_info{$nodes})";
+    (violet_mode_info{$nodes} * on ($clusters, instance) group_left (version) violet_build_info{$nodes})";
 
 /// The rows below the table.
 pub(super) const ROWS: &[Row] = &[

@@ -113,13 +113,7 @@ impl Endpoint {
     pub fn fetch(&self, query: &Query) -> Result<Profile, FetchError> {
         let timeout = Duration::from_secs(query.seconds) + HAND_OVER_TIME_MAX;
         let response = self.request(&format!("/profile?{}", query.text()), timeout);
-        match self.parse(&response.map_err(|error| FetchError::Io(self.admin, error))?, query.format) {
-            // Earlier releases do not know the parameter.
-            Err(FetchError::BadQuery { .. }) if query.with_time => {
-                self.fetch(&Query { with_time: false, ..query.clone() })
-            }
-            profile => profile,
-        }
+        self.parse(&response.map_err(|error| FetchError::Io(self.admin, error))?, query.format)
     }
 
     /// The text of `/metrics`.

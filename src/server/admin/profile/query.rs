@@ -63,7 +63,7 @@ pub struct Query {
     pub format: Format,
     /// Whether to keep the samples in shared libraries and the vDSO.
     pub with_system: bool,
-    /// Whether a raw profile has its line `time`, which the readers of earlier releases refuse.
+    /// Whether a raw profile has its line `time`.
     pub with_time: bool,
     /// A node with another build ID refuses the request before it samples.
     pub build: Option<String>,

@@ -1,6 +1,6 @@
 //! `PROFILE.costs.json`: the load and CPU time behind a profile, for `violet-testclient flame diff`.
 //!
-//! It is a file of its own, because other tools and earlier releases read the profile. It records the profile's size, so
+//! It is a file of its own, because other tools  read the profile. It records the profile's size, so
 //! that it is ignored once another program has overwritten the profile.
 
 use serde_json::{Value, json};

@@ -24,6 +24,15 @@ fn crashes(nodes: usize) -> FaultLog {
     faults
 }
 
+/// One node is down from second 20 to second 300.
+fn long_absence() -> FaultLog {
+    let mut faults = FaultLog::default();
+    faults.begin_outage(0, OutageKind::Down, at(20));
+    faults.note_lossy_end(0, at(20), Some(Duration::from_millis(150)));
+    faults.end_outage(0, at(300));
+    faults
+}
+
 /// Acknowledged writes at these seconds.
 fn acknowledged(writes: &[(u64, Verb)]) -> Vec<Write> {
     let write = |(value, &(second, verb)): (usize, &(u64, Verb))| Write {
@@ -81,17 +90,15 @@ fn a_full_node_revives_only_what_was_written_in_a_network_partition_and_expired_
 }
 
 #[test]
-fn a_write_before_a_departure_is_revived_only_beside_an_older_member() {
-    for (frames, written, claim) in [
-        (10, 19, NO_REVIVAL),
-        (10, 25, NO_REVIVAL),
-        (9, 19, "receipt-lag"),
-        (9, 17, NO_REVIVAL),
-        (8, 17, "contact-times"),
-        (8, 14, NO_REVIVAL),
-    ] {
-        let faults = FaultLog { frame_versions: [frames].into(), ..crashes(1) };
-        assert_eq!(claim_of(&config(32), &faults, &[(written, Set), (30, Expire)], (100, Some(0))), claim);
+fn a_write_before_a_departure_is_revived_only_after_the_retained_tombstones_have_expired() {
+    for (hint_keep_s, written, claim) in
+        [(3_600, 19, NO_REVIVAL), (3_600, 25, NO_REVIVAL), (1, 19, "receipt-lag"), (1, 17, NO_REVIVAL)]
+    {
+        let config = Config { hint_keep_s, ..config(32) };
+        assert_eq!(
+            claim_of(&config, &long_absence(), &[(written, Set), (30, Expire)], (400, Some(0))),
+            claim
+        );
     }
 }
 
@@ -155,7 +162,7 @@ fn a_network_partition_excuses_a_stale_read_and_one_repeated_ttl() {
 
 #[test]
 fn a_value_counts_as_stored_when_a_read_in_a_cache_refreshes_it() {
-    let faults = FaultLog { frame_versions: [9].into(), ..crashes(1) };
+    let faults = long_absence();
     for (when_full, hit, claim) in [
         (WhenFull::Evict, 19, "receipt-lag"),
         (WhenFull::Evict, 14, NO_REVIVAL),
@@ -163,7 +170,10 @@ fn a_value_counts_as_stored_when_a_read_in_a_cache_refreshes_it() {
     ] {
         let mut writes = acknowledged(&[(5, Set), (30, Expire)]);
         writes[0].last_hit = Some(Window::at(at(hit)));
-        assert_eq!(verdict_on(&Config { when_full, ..config(32) }, &faults, &writes, (100, Some(0))), claim);
+        assert_eq!(
+            verdict_on(&Config { when_full, hint_keep_s: 1, ..config(32) }, &faults, &writes, (400, Some(0))),
+            claim
+        );
     }
 }
 

@@ -196,7 +196,7 @@ impl Renderer<'_> {
                 away.into_iter().for_each(|node| self.bring_back(node));
             }
             Step::Release { node, is_older } => {
-                let name = if is_older { self.cluster.features.releases[0].name } else { "new" };
+                let name = if is_older { crate::faults::release::PREVIOUS } else { "new" };
                 self.lines.push(format!("release n{node} {name}"));
             }
             Step::Cut { ref from, ref to, is_one_way } => {
@@ -233,7 +233,7 @@ impl Renderer<'_> {
     fn applies(&self, step: &Step) -> bool {
         let Cluster { nodes, features, .. } = self.cluster;
         // An upgrade must be finished before a node is added, removed or restored.
-        let (has_data, is_mixed) = (self.has_data(), !features.releases.is_empty());
+        let (has_data, is_mixed) = (self.has_data(), features.is_mixed);
         // Without data directories, n0 stays as the seed of the nodes that start.
         let may_end = |node| has_data || node != 0;
         let members = self.states.iter().filter(|it| !matches!(it, State::Spare | State::Leaving)).count();

@@ -7,7 +7,7 @@ use super::{REST_WITHIN, Stage};
 use crate::checks::convergence;
 use crate::faults::fault_log::Window;
 use crate::world::host::Host;
-use violet_base::config::{Config, RecordFormat, Switch, Values, WhenFull};
+use violet_base::config::{Config, Switch, Values, WhenFull};
 use violet_base::time::{Duration, Instant};
 use violet_client::wire;
 use violet_wire::{Format, MessageId, Operation, Request};
@@ -57,8 +57,7 @@ impl Stage {
     }
 
     fn start_apart(&mut self, group: &[usize], past: Past) {
-        let mut config =
-            Config { format: RecordFormat::Two, memcached_flush: Switch::On, ..self.config.clone() };
+        let mut config = Config { memcached_flush: Switch::On, ..self.config.clone() };
         if past == Past::Eviction {
             (config.when_full, config.values) = (WhenFull::Evict, Values::Memory);
             shrink_memory(&mut config);

@@ -104,23 +104,6 @@ fn a_newcomer_logs_the_sessions() {
 }
 
 #[test]
-fn a_release_without_sessions_joins_once_the_freed_records_have_expired() {
-    let join_old = |world: &mut World| {
-        world.hosts[3].frame_versions = violet_sim::faults::release::Release::OLD.frame_versions();
-        join(world);
-    };
-    assert!(!repeats_after(STRICT, Bugs::default(), join_old));
-    let mut cluster = Cluster::with_plans(vec![Cluster::plan(STRICT, Bugs::default()); 4], 3);
-    cluster.count_up(0, 0..KEYS);
-    join_old(&mut cluster.0);
-    for round in 1..=15 {
-        cluster.count_up(0, round * KEYS..(round + 1) * KEYS);
-        cluster.0.run_for(Duration::from_secs(1));
-    }
-    assert!(0 < cluster.count(3, Metric::WritesCoordinated));
-}
-
-#[test]
 fn a_newcomer_misses_no_record_while_sessions_free_others() {
     for is_injected in [false, true] {
         let bugs = Bugs { frozen_records_are_freed: is_injected, ..Bugs::default() };
@@ -148,22 +131,4 @@ fn a_newcomer_misses_no_record_while_sessions_free_others() {
         assert!(0 < before);
         assert_eq!(before < cluster.count(1, Metric::WritesCoordinated), is_injected);
     }
-}
-
-#[test]
-fn a_rolled_back_write_is_not_acknowledged_after_a_restart() {
-    let mut cluster = Cluster::with_bugs(2, &[("data", "yes")], Bugs::default());
-    let key = cluster.key_coordinated_by(0);
-    let (request, version) =
-        (RequestKey::of(&put(1, key)), Version { time: cluster.0.now.as_nanos(), writer: 1 });
-    let write = Write { key, version, value: Some(VALUE), form: Form::Plain, request };
-    cluster.handle_message(&Message::Hint { write });
-    cluster.handle_message(&Message::Undo { token: 1, key, version, request, tombstone: None });
-    cluster.0.run_for(Duration::from_secs(1));
-    cluster.0.crash(0);
-    cluster.0.run_for(Duration::from_millis(10));
-    cluster.0.start(0);
-    cluster.0.run_for(Duration::from_secs(4));
-    assert_eq!(status(&cluster.ask(0, put(1, key))), Some(Status::OutOfSpace));
-    assert_eq!(cluster.node(0).replica().usage().keys, 0);
 }

@@ -197,7 +197,7 @@ fn long_values_travel_alone_and_end_a_group() {
 
 #[test]
 fn a_remote_read_keeps_its_place_among_the_writes_of_its_key() {
-    let mut cluster = Cluster::new(2, &[("format", "2"), ("replicas", "1")]);
+    let mut cluster = Cluster::new(2, &[("replicas", "1")]);
     let key = cluster.key_coordinated_by(1);
     let get = item(0, Verb::Get, &key, 0);
     assert_eq!(cluster.trace_batch(&batch([put(1, key), get.clone()])).0, [Status::Success; 2]);

@@ -1,7 +1,6 @@
 //! Client streams and size-capped reads: the two ways for a value that does not fit a packet.
 
 use super::*;
-use violet_base::peer::RETIRED_REPLIES_SINCE;
 use violet_client::wire::batch::{self, pieces};
 use violet_client::wire::item::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use violet_client::wire::session::NOT_PROTOBUF;
@@ -10,7 +9,7 @@ use violet_client::{AccessKey, Refusal};
 use violet_core::memcached::{BufferAllowance, Connection, Context, Options};
 use violet_sim::world::host::CLIENT_KEY;
 
-const KEYED: &[(&str, &str)] = &[("format", "2"), ("client-key-file", "simulated")];
+const KEYED: &[(&str, &str)] = &[("client-key-file", "simulated")];
 const LONG_WINDOW: &[(&str, &str)] = &[("reply-window-ms", "30000")];
 
 fn command(verb: Verb, bytes: &[u8]) -> Command<'_> {
@@ -54,7 +53,7 @@ impl Cluster {
 }
 
 fn with_items(mode: &[(&str, &str)]) -> Cluster {
-    Cluster::new(4, &[&[("format", "2"), ("memory-mib", "64")], mode].concat())
+    Cluster::new(4, &[&[("memory-mib", "64")], mode].concat())
 }
 
 #[test]
@@ -113,16 +112,15 @@ fn a_retired_write_does_not_block_its_stream() {
 }
 
 #[test]
-fn a_restarted_node_learns_that_a_write_is_retired_unless_its_release_is_older() {
-    for (node, is_older) in (0..3).flat_map(|node| [(node, false), (node, true)]) {
+fn a_restarted_node_learns_that_a_write_is_retired() {
+    for node in 0..3 {
         let restart = |world: &mut World| {
             world.crash(node);
-            world.hosts[node].frame_versions.newest = RETIRED_REPLIES_SINCE - u8::from(is_older);
             world.start(node);
             world.run_for(Duration::from_secs(5));
         };
         let blocked = blocked_by_retired_write(Cluster::new(3, &[DEFAULT, LONG_WINDOW].concat()), restart);
-        assert_eq!(0 < blocked, is_older, "node {node}");
+        assert_eq!(blocked, 0, "node {node}");
     }
 }
 

@@ -72,22 +72,6 @@ fn a_batch_with_backups_takes_one_round() {
 }
 
 #[test]
-fn an_older_release_gets_neither_bundles_nor_checks() {
-    let mut cluster = Cluster::with_plans(vec![Cluster::plan(STRICT, Bugs::default()); 4], 3);
-    cluster.0.hosts[3].frame_versions = violet_sim::faults::release::Release::OLD.frame_versions();
-    cluster.0.join(3, 0);
-    cluster.0.run_for(Duration::from_secs(14));
-    let (keys, old) = (cluster.preload(64, 1), cluster.0.hosts[3].address);
-    for datagram in [gets(100, &keys), puts(200, &keys, 1)] {
-        let sent = cluster.handle(0, CLIENT, &datagram);
-        let for_old: Sent = sent.iter().filter(|(to, _)| *to == old).cloned().collect();
-        assert!(1 < for_old.len());
-        assert!(bodies(&for_old).iter().all(|body| matches!(body, Body::Request(_) | Body::Write { .. })));
-        assert_eq!(cluster.complete(sent), [Status::Success; 64]);
-    }
-}
-
-#[test]
 fn a_check_covers_64_reads() {
     let mut cluster = Cluster::new(4, &[STRICT, &[("cut-frames", "never")]].concat());
     let outsider = &cluster.0.hosts[1];

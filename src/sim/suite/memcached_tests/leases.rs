@@ -1,7 +1,6 @@
 //! Leases, stale items, get-and-touch, and the other meta flags that need more than an ordinary item command.
 
 use super::*;
-use violet_base::peer::LEASES_SINCE;
 use violet_client::wire::item::{Command, Verb};
 use violet_client::{Format, MessageId};
 use violet_core::outbox::Datagram;
@@ -112,25 +111,6 @@ fn a_claim_gives_up_if_the_item_keeps_changing() {
     let replies =
         together(&mut world, &[(0, read), (1, read), (2, read), (0, &writes), (1, &writes), (2, &writes)]);
     assert!(replies.iter().any(|reply| reply.ends_with("the item keeps changing")), "{replies:?}");
-}
-
-#[test]
-fn an_older_member_leaves_only_the_released_commands() {
-    let mut world = cluster("");
-    check(&mut world, 0, "ms k 1; 5; md k I", "HD; HD");
-    world.stop(2);
-    world.hosts[2].frame_versions.newest = LEASES_SINCE - 1;
-    world.start(2);
-    world.run_for(Duration::from_secs(5));
-    for lines in ["mg new N30", "mg k R30", "md k I", "md k x", "ms k 1 E1; x", "ma k E1"] {
-        assert!(together(&mut world, &[(0, lines)])[0].contains("older release"), "{lines}");
-    }
-    check(
-        &mut world,
-        0,
-        "mg new; mg k T9 v; ma k T50 v; ma k C1 T5; mg k t",
-        "EN; VA 1 X; 5; VA 1; 6; EX; HD t50",
-    );
 }
 
 #[test]

@@ -29,7 +29,6 @@ impl Writer {
         let is_due = (is_urgent && (is_old || self.may_compact_early(self.first + 1)))
             || (is_old
                 && (is_long
-                    || self.first <= self.rewritten
                     || self.has_damage_from(self.first)
                     || self.segments.iter().any(self.must_vacate())));
         (is_due && self.release.is_none()).then(|| {

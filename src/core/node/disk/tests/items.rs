@@ -82,7 +82,7 @@ fn a_refusal_names_the_smallest_disk_that_works() {
 }
 
 #[test]
-fn a_floor_without_a_scope_holds_until_a_merge_and_then_leaves_the_log() {
+fn a_floor_without_a_scope_holds_until_a_merge() {
     let mut disk = filled();
     let (node, mut plane) = start_with(&config(64), &mut disk, at(1)).unwrap();
     let mut persisted = node.metadata.persisted();
@@ -99,11 +99,6 @@ fn a_floor_without_a_scope_holds_until_a_merge_and_then_leaves_the_log() {
     node.metadata.persist_all();
     (2..200).for_each(|seconds| run(&mut plane, &mut disk, at(seconds)));
 
-    // An older release takes the highest floor that it finds.
-    let found = violet_store::log::salvage(&mut disk, &mut |entry| {
-        if *entry == (Entry::Floor { time: 20 }) { Err(()) } else { Ok(()) }
-    });
-    assert!(found.is_ok());
     let (node, _) = start_with(&config(64), &mut disk, at(200)).unwrap();
     assert_eq!((node.replica.eviction.floor(), node.replica.usage().keys), (1, KEYS - 19));
 }

@@ -72,7 +72,6 @@ impl Coordinator {
         };
         match held_bytes.is_none() {
             true if verdict == Verdict::RefuseNewKeys => Reservation::Refused,
-            true if inject!(self.shared.replica, writes_precede_admission) => Reservation::NotNeeded,
             is_new_key if self.holder.reserve_memory(turn, &room) => Reservation::Made { room, is_new_key },
             _ => Reservation::Refused,
         }

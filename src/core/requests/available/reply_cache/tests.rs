@@ -27,7 +27,7 @@ fn cache(bytes_max: usize) -> ReplyCache {
     let budget = Arc::new(Budget::new(24 << 20));
     let numbers = Arc::new(Numbers::new(Arc::clone(&budget), WINDOW));
     let cache = ReplyCache::new(WINDOW, bytes_max, 24 << 20, numbers, budget, 1);
-    cache.review(at(0), true);
+    cache.review(at(0));
     cache
 }
 
@@ -114,7 +114,7 @@ fn a_flood_delays_neither_sessions_nor_other_clients() {
     let cache = cache(256 * KIB);
     let flood = |number: &u64| execute(&cache, 0, request(*number), Cost { is_flooder: true, ..ONE });
     assert!((100..10_000).filter(flood).count() < 2_000);
-    cache.review(at(0), true);
+    cache.review(at(0));
     assert!(cache.is_nearly_full());
     assert!((0..100).all(|number| execute(&cache, 0, request(number), ONE)));
     assert!((0..100_000).all(|sequence| execute(&cache, 0, in_session(1, sequence, 63), ONE)));
@@ -141,7 +141,7 @@ fn borrowed_memory_is_returned_without_a_stall() {
         if now == 10_000 {
             cache.budget.charge(3 << 20);
         }
-        cache.review(at(now), true);
+        cache.review(at(now));
         cache.expire(at(now));
         let offered = (0..if now < 6_000 { 6_500 } else { 2_700 }).map(|number| request(now << 16 | number));
         admitted[now as usize / 1_000] +=

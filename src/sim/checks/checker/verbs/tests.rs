@@ -144,7 +144,7 @@ fn an_item_may_be_lost_only_if_every_holder_stops_before_its_fsync() {
 }
 
 #[test]
-fn a_crash_excuses_two_coordinators_only_beside_an_earlier_release() {
+fn a_pause_excuses_two_coordinators_and_a_crash_does_not() {
     let passes = |kind, strain, number| {
         let mut history = History::default();
         history.faults.begin_outage(0, kind, BEGIN);
@@ -154,7 +154,6 @@ fn a_crash_excuses_two_coordinators_only_beside_an_earlier_release() {
         claim_of(&history, Kind::Counter, &calls).is_empty()
     };
     assert!(!passes(OutageKind::Down, Strain::Suspected, 2));
-    assert!(passes(OutageKind::Down, Strain::BlindFailover, 2));
     assert!(passes(OutageKind::Paused, Strain::Suspected, 2));
     assert!(!passes(OutageKind::Paused, Strain::Suspected, 1), "both coordinators have the first increment");
 }
