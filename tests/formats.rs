@@ -1,9 +1,12 @@
-//! What a released version has stored opens in this one. Each file in `formats/` has the pages of a data directory that are not empty.
+//! What a released version has stored opens in this one. Each text file in `formats/` has the pages of a data directory that are not empty.
+//! The module `releases` opens the archives there.
 //! The property tests in `fuzz/` check that the parsers of all formats withstand malformed input.
 #![cfg(target_os = "linux")]
 
 mod fixture;
 mod fuzz;
+#[path = "formats/releases.rs"]
+mod releases;
 
 use fixture::{Process, free_address, serve};
 use std::fs::{self, File};
@@ -19,14 +22,16 @@ const SLOT_BYTES: u64 = 8 << 20;
 fn restore(recorded: &str, directory: &Path) {
     for line in recorded.lines() {
         let [name, at, hex] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("no page: {line}") };
-        let byte =
-            |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).expect("text"), 16).expect("hex");
-        let page: Vec<u8> = hex.as_bytes().chunks(2).map(byte).collect();
         let file = File::options().create(true).truncate(false).write(true).open(directory.join(name));
         let file = file.expect("a slot");
         file.set_len(SLOT_BYTES).expect("room");
-        file.write_all_at(&page, at.parse().expect("a number")).expect("written");
+        file.write_all_at(&unhex(hex), at.parse().expect("a number")).expect("written");
     }
+}
+
+fn unhex(hex: &str) -> Vec<u8> {
+    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).expect("text"), 16).expect("hex");
+    hex.as_bytes().chunks(2).map(byte).collect()
 }
 
 /// Starts a node on a recorded directory, and returns it with its address.
