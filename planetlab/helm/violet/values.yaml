@@ -87,7 +87,7 @@ service:
   annotations: {}
   loadBalancerSourceRanges: []
 
-# A TCP port for memcached clients, on the pods and on the Service. In an upgraded cluster it activates record format 2.
+# A TCP port for memcached clients, on the pods and on the Service.
 # Set security.clientKeySecret together with a login or required client certificates: either alone leaves a port open.
 # security.allowClients applies.
 memcached:

@@ -17,10 +17,6 @@ from .network import Namespace
 
 IMAGE = SCRATCH / "image"
 PROGRAMS = ("violet", "violet-client", "violet-testclient")
-#: This tag selects PREVIOUS_IMAGE, and any other one IMAGE.
-PREVIOUS_TAG = "previous"
-PREVIOUS_IMAGE = SCRATCH / "previous-image"
-PREVIOUS_PROGRAMS = ("violet", "violet-client")
 #: Stands in for the backup Job's shellImage.
 SHELL_IMAGE = SCRATCH / "shell-image"
 
@@ -92,9 +88,7 @@ class Container:
         return environment.IMAGE_ENVIRONMENT | self._variables
 
     def _mount_all(self, api: Api, pod: Json) -> None:
-        image = PREVIOUS_IMAGE if self.spec["image"].endswith(f":{PREVIOUS_TAG}") else IMAGE
-        if "/busybox:" in self.spec["image"]:
-            image = SHELL_IMAGE
+        image = SHELL_IMAGE if "/busybox:" in self.spec["image"] else IMAGE
         shutil.copytree(image, self._files, symlinks=True, copy_function=os.link)
         self._root.mkdir()
         self._mount(self._files, "/", self.spec["securityContext"].get("readOnlyRootFilesystem", False))

@@ -5,12 +5,12 @@ import secrets
 import ssl
 
 from .commands import CHART, SCRATCH, attempt, run
-from .container import PREVIOUS_TAG
 from .probes import http_get
-from .release import NO_PODS, Context, Release, previous_chart
+from .release import NO_PODS, Context, Release
 
 NODES = 3
 OWN_KEYS = "--set=security.existingSecret=keys"
+OMITTED = "--set=settings.peer-encryption="
 WIDE_AREA = "--set=wideArea.enabled=true,wideArea.hosts.host-0.site=paris"
 #: The ways in which `helm upgrade` treats the values of the last revision.
 UPGRADE_MODES = ("--reuse-values", "--reset-then-reuse-values", "--reset-values", "")
@@ -20,7 +20,7 @@ UNENCRYPTED = "violet_peer_unencrypted_total"
 
 def defaults(context: Context) -> None:
     """The value of peer-encryption after each kind of installation, upgrade and rollback."""
-    release, previous = Release(context, "defaults", level="privileged"), previous_chart()
+    release = Release(context, "defaults", level="privileged")
 
     def expect(mode: str, what: str) -> None:
         found = _installed_mode(release)
@@ -37,12 +37,12 @@ def defaults(context: Context) -> None:
         expect_kept("require", "install", *options)
         release.uninstall()
 
-    release.helm("install", "violet", str(previous), NO_PODS)
-    expect_kept("", "previous chart")
+    release.helm("install", "violet", str(CHART), NO_PODS, OMITTED)
+    expect_kept("", "install without the setting")
     for mode in ("send", "require"):
         release.upgrade(f"--set=settings.peer-encryption={mode}")
         expect_kept(mode, f"set {mode}")
-    release.upgrade("--set=settings.peer-encryption=")
+    release.upgrade(OMITTED)
     expect("", "set to an empty string")
     release.helm("rollback", "violet")
     expect_kept("require", "rollback to require")
@@ -59,23 +59,17 @@ def defaults(context: Context) -> None:
 
 
 def rollout(context: Context) -> None:
-    """Follows "Encryption between pods" in docs/reference/older-releases.md under load, from the previous chart."""
+    """Sets peer-encryption=require under load, in a release that was installed without it."""
     release, expect = Release(context, "rollout"), context.report.expect
-    release.helm("install", "violet", str(previous_chart()), f"--set=image.tag={PREVIOUS_TAG}")
+    release.helm("install", "violet", str(CHART), OMITTED)
     release.wait_settled(NODES)
     load = release.start_load()
-
-    def roll(*options: str) -> None:
-        old = release.pods()
-        release.upgrade(*options)
-        release.wait_replaced(old, NODES)
-        release.wait_settled(NODES)
-
-    roll("--set=image.tag=current")
-    expect(not _installed_mode(release), "the upgrade from the previous chart omits peer-encryption")
-    roll("--set=settings.peer-encryption=require")
+    old = release.pods()
+    release.upgrade("--set=settings.peer-encryption=require")
+    release.wait_replaced(old, NODES)
+    release.wait_settled(NODES)
     pods = release.pods()
-    release.helm("upgrade", "violet", str(CHART), "--reset-values", "--set=image.tag=current")
+    release.helm("upgrade", "violet", str(CHART), "--reset-values")
     with release.metrics() as metrics:
         load.finish(context.report)
     expect(_installed_mode(release) == "require" and release.pods() == pods, "--reset-values kept require and the pods")

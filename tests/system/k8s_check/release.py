@@ -5,11 +5,10 @@ import dataclasses
 import json
 import subprocess
 from collections.abc import Callable
-from pathlib import Path
 
 from . import control_plane
 from .api import Api, Json
-from .commands import CHART, SCRATCH, CheckError, attempt, output, run, wait_until
+from .commands import CHART, CheckError, attempt, output, run, wait_until
 from .container import IMAGE
 from .load import Load
 from .metrics import Metrics
@@ -17,21 +16,8 @@ from .network import Namespace
 from .pods import Pod, PodRunner
 from .report import Report
 
-#: The last release without encryption.
-PREVIOUS_RELEASE = "111c48e"
 #: No node matches, so a release gets its objects but runs no pod.
 NO_PODS = "--set=nodeSelector.absent=label"
-
-
-def previous_chart() -> Path:
-    """Extracts the previous release's chart from the git history."""
-    chart, root = SCRATCH / "previous-chart", CHART.parents[2]
-    chart.mkdir(exist_ok=True)
-    # The check runs as root, which need not own the checkout.
-    git = ("git", "-c", f"safe.directory={root}", "-C", str(root))
-    run(*git, "archive", f"--output={chart}.tar", f"{PREVIOUS_RELEASE}:{CHART.relative_to(root)}")
-    run("tar", "-xf", f"{chart}.tar", "-C", chart)
-    return chart
 
 
 @dataclasses.dataclass

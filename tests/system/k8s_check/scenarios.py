@@ -10,7 +10,7 @@ from .control_plane import ZONES
 from .load import COLD_KEYS
 from .metrics import MEMBERS_DOWN, Metrics
 from .pods import Pod
-from .release import NO_PODS, Context, Release, previous_chart
+from .release import NO_PODS, Context, Release
 from .workload import cold_key
 
 NODES = 5
@@ -98,9 +98,9 @@ def service_upgrade(context: Context) -> None:
         error = attempt("helm", "--namespace", release.namespace, *upgrade, f"--set={value}").stderr
         context.report.expect("delete the Service" in error, f"{value} is not applied in place")
 
-    release.helm("install", "violet", str(previous_chart()), *options)
+    release.helm("install", "violet", str(CHART), *options, "--set=service.tcp=false")
     release.helm(*upgrade)
-    expect("an upgrade from the previous chart", "4410/UDP")
+    expect("an upgrade of a Service without TCP", "4410/UDP")
     expect_refused("service.tcp=true")
     release.kubectl("delete", "service", "violet")
     release.helm(*upgrade)

@@ -48,19 +48,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} still has {{ $value }} partitions to sync"
           description: "The node does not serve them yet. Check for members that are unreachable or out of memory."
-      # A cache is meant to be full. A node older than 0.2.0 does not report its mode, and counts as a cache if it has
-      # evicted records and refuses no writes.
+      # A cache is meant to be full.
       - alert: VioletMemoryNearlyFull
         expr: |
           violet_memory_live_bytes / violet_memory_capacity_bytes > 0.85
-          unless on (job, namespace, cluster, instance) (
-            violet_mode_info{when_full="evict"}
-            or (
-              violet_records_evicted_total > 0
-              unless increase(violet_refused_space_total[15m]) > 0
-              unless on (job, namespace, cluster, instance) violet_mode_info
-            )
-          )
+          unless on (job, namespace, cluster, instance) violet_mode_info{when_full="evict"}
         for: 5m
         labels:
           severity: warning

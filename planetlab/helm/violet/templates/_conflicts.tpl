@@ -48,9 +48,6 @@ k8s-check compares the verdicts with those of a node.
 {{- if and $evicts $onDisk -}}
   {{- fail "settings.when-full=evict does not allow settings.values=disk" -}}
 {{- end -}}
-{{- if and (hasKey $is "format=1") (or $evicts (.Values.memcached).enabled) -}}
-  {{- fail "memcached.enabled and settings.when-full=evict need record format 2; remove settings.format=1" -}}
-{{- end -}}
 
 {{- if include "violet.diskless" . -}}
   {{- if $strict -}}
