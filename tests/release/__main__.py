@@ -50,8 +50,7 @@ class Check:
                 self.processes.enqueue(self.build_command(step), log)
 
     def build_command(self, step: Step) -> list[str]:
-        # Of the budgets, only the choice of releases changes what is compiled.
-        return [*MAKE, step.builds, *(it for it in step.variables(self.is_full) if it.startswith("RELEASE="))]
+        return [*MAKE, step.builds]
 
     def run_step(self, step: Step) -> None:
         if tools := missing(step.needs):

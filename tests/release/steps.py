@@ -93,7 +93,7 @@ STEPS = [
     Step("recovery", brief="RECOVERY_OPTIONS=--simulate=5,20"),
     Step("portable-check", is_real_time=False, brief=None),
     Step("model-check", is_real_time=False),
-    Step("upgrade", needs="git", brief="RELEASE=c4e06358", builds="upgrade-build"),
+    Step("upgrade", needs="git", uses="javac", builds="upgrade-build"),
     Step("testbed", needs="root sshd nsenter", brief="NODES=5", builds="testbed-build"),
     Step("dist-check", reads_documents=True, builds="dist-build"),
     Step("dist-upgrade-check", needs="git", reads_documents=True, brief=None, builds="dist-build"),

@@ -38,7 +38,6 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--dir", type=Path, required=True, help="where the tools are installed")
     parser.add_argument("--profile", default="dev", help="Cargo's profile")
     parser.add_argument("--only", type=words_of, default=[], help="names of checks, parts of names or patterns")
-    parser.add_argument("--lane", type=Lane, action="append", help="run only this lane")
     parser.add_argument("--long", action="store_true", help="include tests named *_long_run, and set no timeout")
     parser.add_argument("--require", type=words_of, default=[], help="tools that must not be missing")
     return parser.parse_args()
@@ -59,7 +58,6 @@ def select(arguments: argparse.Namespace) -> tuple[list[Check], bool]:
             listed += [test for test in tests if arguments.long or not test.name.endswith("_long_run")]
         except subprocess.CalledProcessError:
             is_built = False
-    listed = [check for check in listed if check.lane in (arguments.lane or Lane)]
     chosen: set[Check] = set()
     for word in arguments.only or ["*"]:
         found = checks.matching(listed, word)

@@ -54,9 +54,9 @@ class Cluster:
         self._hosts = 0
         # The writers watch this list, so it is replaced and never changed in place.
         self.nodes = [self.new_node() for _ in range(NODES)]
-        self._key = self.directory / "cluster.key"
-        self._key.touch(0o600)
-        self._key.write_text(os.urandom(16).hex())
+        self.cluster_key = self.directory / "cluster.key"
+        self.cluster_key.touch(0o600)
+        self.cluster_key.write_text(os.urandom(16).hex())
 
     def new_node(self, name: str = "") -> Node:
         """An unused address, for a new node or for the one with this name."""
@@ -79,9 +79,9 @@ class Cluster:
                 [seed.address for seed in self.nodes],
                 bootstrap_expect=NODES,
                 data=self.data(node),
-                cluster_key_file=self._key,
+                cluster_key_file=self.cluster_key,
                 memory_mib=self.mode.memory_mib,
-                memcached=f"{node.host}:{node.port + 1}",
+                memcached=f"{node.host}:{node.port + 1}" if self.mode.has_memcached else "",
             )
             command += self.mode.flags.split()
             self.processes[node.name] = Process(node.name, command, self.directory / f"{node.name}.log")
@@ -114,7 +114,8 @@ class Cluster:
 
     def client(self, *words: str, node: Node | None = None, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs violet-client against a node, by default the first."""
-        return run_client(self.setup.client, [(node or self.nodes[0]).address], *words, key_file=self._key, check=check)
+        servers = [(node or self.nodes[0]).address]
+        return run_client(self.setup.client, servers, *words, key_file=self.cluster_key, check=check)
 
     def stats(self, node: Node) -> Any:
         """A node's statistics."""

@@ -1,1 +1,1 @@
-"""Rolling upgrades and rollbacks of the modes that have items, and the rollout of encryption. See docs/upgrades.md."""
+"""Rolling upgrades from the previous release, rollbacks to it, and its clients. See docs/upgrades.md."""

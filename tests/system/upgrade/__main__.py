@@ -12,6 +12,7 @@ from harness.launcher import executable
 from soak.cluster import Setup
 from soak.report import Result, exit_status
 
+from .clients import Previous
 from .encryption import ENCRYPTION_MODES, EncryptionRun
 from .run import MODES, Run
 
@@ -24,12 +25,18 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="upgrade", description=__doc__)
     parser.add_argument("modes", nargs="+", choices=[*MODES, *ENCRYPTION_MODES])
     parser.add_argument("--violet", type=executable, required=True, help="the server's binary")
-    parser.add_argument("--other", type=executable, required=True, help="that of the earlier release")
+    parser.add_argument(
+        "--other", type=executable, required=True, help="that of the previous release, beside its client"
+    )
+    parser.add_argument("--other-source", type=Path, required=True, help="that release's source, for its libraries")
     parser.add_argument("--client", type=executable, required=True, help="the binary of violet-client")
     parser.add_argument("--dir", type=Path, required=True, help="for the nodes' files")
     parser.add_argument("--port", type=int, default=25410, help="the first of two (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: random")
     given, results = parser.parse_args(), []
+    previous = Previous(given.other.with_name("violet-client"), given.other_source.resolve())
+    if not previous.client.is_file() or not previous.adapters.is_dir():
+        parser.error(f"the previous release needs {previous.client} and {previous.adapters}")
     for name in given.modes:
         directory, start = given.dir.resolve() / name, time.monotonic()
         try:
@@ -40,7 +47,7 @@ def main() -> int:
             parser.error(f"cannot use --dir: {error}")
         print(f"upgrade-{name}: --seed {given.seed}; progress is in {directory}/timeline.log", flush=True)
         setup = Setup(given.other, given.client, directory, given.port, 0, given.seed)
-        run = (Run if name in MODES else EncryptionRun)(setup, (MODES | ENCRYPTION_MODES)[name], given.violet)
+        run = (Run if name in MODES else EncryptionRun)(setup, (MODES | ENCRYPTION_MODES)[name], given.violet, previous)
         run.run()
         results.append(result := Result(name, run.journal.failures, run.journal.doubts))
         print(f"{run.counts['checks']:,} checks, {run.counts['unanswered']:,} unanswered requests")

@@ -49,6 +49,8 @@ class Flushes:
 
     def check(self) -> None:
         """Reads all flushed keys through each node."""
+        if not self.keys:
+            return
         for node in self.cluster.nodes:
             if found := ask(node, lambda connection: [key for key in self.keys if connection.get(key) is not None]):
                 raise Failed(f"{len(found)} flushed keys are readable through {node.name}: {found[:5]}")
