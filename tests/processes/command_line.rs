@@ -432,7 +432,7 @@ fn a_simulation_goes_on_where_it_was_stopped() {
     // Another build may do something else with the same seeds.
     let build = stopped.lines().nth(1).expect("a build");
     std::fs::write(&file, stopped.replace(build, "build: another")).expect("written");
-    let (status, anew) = said(&mut run(&["--each-mood"]));
+    let (status, anew) = said(&mut run(&["--each-profile"]));
     assert!(status == Some(0) && anew.contains("is from another build, starting over"), "{anew}");
     let all = format!("\n{} seeds, 0 failed\n", violet::sim::faults::profile::FaultProfile::ALL.len());
     assert!(anew.contains(&all), "{anew}");

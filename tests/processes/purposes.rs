@@ -115,7 +115,8 @@ fn the_short_help_has_the_common_settings_and_the_long_one_all() {
     };
     let (common, lines) = settings("-h");
     assert!(common == 18 && lines <= 60, "{common} settings in {lines} lines");
-    assert_eq!(settings("--help").0, violet::config::SETTINGS.len());
+    // `format` is accepted, but not listed.
+    assert_eq!(settings("--help").0, violet::config::SETTINGS.len() - 1);
 }
 
 #[test]

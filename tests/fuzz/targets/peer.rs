@@ -82,7 +82,7 @@ fn check_frame(mut fields: Reader<'_>) -> Option<()> {
         sequence: fields.u64()?,
         sent_at: Instant::from_nanos(fields.u64()?),
         member_status: MemberStatus::unpack(fields.u64()?),
-        newest: fields.u8()? % 64,
+        newest: (fields.u8()? % 64).max(peer::FrameVersions::OWN.oldest),
     };
     let body = fields.rest();
     // A longer body can only arrive in fragments.

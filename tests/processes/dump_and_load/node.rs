@@ -37,6 +37,8 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         huge_pages: false,
     };
     let node = Control::start(&config, &boot, Arc::default()).node;
+    node.states().poll_catch_up(|_| true, std::iter::empty(), &<_>::default());
+    node.states().end_catch_up(boot.now, 1);
     node.states().advance_join(violet::replica::state::Join::Joined);
     // The writer opens the log and is never run.
     let _writer = Writer::begin(

@@ -3,7 +3,6 @@
 //! The loader reads every node's [`NodeStatus`], chooses each record's version, and sends the same record to all its
 //! replicas. Nodes with `consistency=strict` refuse the records; use [`super::strict`] with them.
 
-use super::Version;
 use super::fields::{Reader, push_u64};
 use super::questions::{Copied, each_record};
 
