@@ -4,6 +4,7 @@
 //! starts the node and writes its log. Start and stop hold the host's lock, so two people do not work on one host at
 //! the same time. The cluster's key is made once, kept on this machine (mode 0600), and sent by standard input.
 
+mod admission;
 mod describe;
 mod keeper;
 pub mod on_host;
@@ -19,6 +20,7 @@ use crate::remote::{
     Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, on_host_script, owner,
     print_failures,
 };
+use admission::Admission;
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use on_host::{StartRequest, Started, Status};
@@ -43,6 +45,11 @@ const GIVEN_FILE: &str = "settings.json";
 pub fn start_command() -> Command {
     Command::new("start")
         .about("Start a node on every host and wait until each is ready")
+        .after_help(
+            "The nodes serve only the inventory's hosts, this machine if it connects to them\n\
+             directly, and clients with the cluster key. To choose others, replace that list\n\
+             with --set allow-clients=NETWORK,…",
+        )
         .args(args())
         .args(node_args())
         .arg(force())
@@ -95,7 +102,7 @@ fn node_args() -> [Arg; 3] {
             .long("locked")
             .help(
                 "Set admin-commands=key, verify-source=on and peer-encryption=require, overriding the \
-                 inventory. Persists across restarts. List course clients and the test client in allow-clients.",
+                 inventory. Persists across restarts.",
             )
             .action(ArgAction::SetTrue),
         Arg::new("set")
@@ -120,6 +127,7 @@ fn node_args() -> [Arg; 3] {
 /// Invalid input or a local failure. Failures on hosts are printed instead, and give exit status 1.
 pub fn start(matches: &ArgMatches) -> Result<ExitCode> {
     let (plan, fleet) = (Plan::of(matches, Action::Start)?, Fleet::new()?);
+    let plan = plan.admitting_hosts(&fleet, matches)?;
     let results = fleet.on_all(&plan.inventory.all(), at_once(matches), |host| plan.start(&fleet, host));
     let list = local_dir(matches).join("servers.txt");
     std::fs::write(&list, plan.addresses()).with_context(|| list.display().to_string())?;
@@ -152,6 +160,7 @@ pub fn stop(matches: &ArgMatches) -> Result<ExitCode> {
 /// As [`start`].
 pub fn restart(matches: &ArgMatches) -> Result<ExitCode> {
     let (plan, fleet) = (Plan::of(matches, Action::Restart)?, Fleet::new()?);
+    let plan = plan.admitting_hosts(&fleet, matches)?;
     if matches.get_flag("rolling") {
         let seconds = matches.get_one::<u64>("settle-seconds").expect("the flag has a default");
         let settle_time_max = std::time::Duration::from_secs(*seconds);
@@ -247,6 +256,7 @@ struct Plan {
     servers: String,
     key: String,
     settings: Vec<(String, String)>,
+    admission: Admission,
     owner: String,
     is_forced: bool,
     given: Given,
@@ -275,11 +285,17 @@ impl Plan {
             servers: members.join("\n"),
             key: cluster_key(&local_dir(matches))?,
             settings: settings.into_iter().collect(),
+            admission: Admission::default(),
             owner: owner(),
             is_forced: matches.get_flag("force"),
             given,
             inventory,
         })
+    }
+
+    /// Lets the nodes serve the inventory's hosts, unless the user has chosen their clients.
+    fn admitting_hosts(self, fleet: &Fleet, matches: &ArgMatches) -> Result<Self> {
+        Ok(Self { admission: Admission::gather(fleet, matches, &self.settings)?, ..self })
     }
 
     /// The server list without sites, which any client can read.
@@ -297,12 +313,14 @@ impl Plan {
     }
 
     fn run(&self, fleet: &Fleet, host: &Host, name: &str) -> Result<Started, HostError> {
+        let mut settings = BTreeMap::from_iter(self.settings.clone());
+        settings.extend(self.admission.setting(host)?);
         let request = StartRequest {
             listen: host.listen().map_err(|error| HostError::local(&error))?,
             advertise: host.node().map_err(|error| HostError::local(&error))?,
             servers: self.servers.clone(),
             key: self.key.clone(),
-            settings: self.settings.clone(),
+            settings: settings.into_iter().collect(),
             owner: self.owner.clone(),
         };
         let request = serde_json::to_vec(&request).expect("texts and addresses are JSON");

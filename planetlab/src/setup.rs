@@ -119,15 +119,14 @@ impl Setup {
     pub fn gather(fleet: &Fleet, inventory: &Inventory, at_once: usize) -> Self {
         let answers = fleet.on_all(&inventory.all(), at_once, |host| fleet.query(host, "setup"));
         let hosts = answers.into_iter().filter_map(|(host, answer)| Some((host.name.clone(), answer.ok()?)));
+        let mut hosts: BTreeMap<String, HostSetup> = hosts.collect();
+        // The list names the operator's machine, which neither belongs in a report nor makes another experiment.
+        for node in hosts.values_mut().filter_map(|host| host.node.as_mut()) {
+            node.settings.remove("allow-clients");
+        }
         let emulator = Emulation::read(inventory);
         let emulation = emulator.as_ref().map(|it| it.network.clone());
-        Self {
-            emulation,
-            hosts: hosts.collect(),
-            emulator,
-            unix_seconds: when::now_precisely(),
-            ..Self::default()
-        }
+        Self { emulation, hosts, emulator, unix_seconds: when::now_precisely(), ..Self::default() }
     }
 
     /// Records what has changed between this setup and `end`, which was gathered after the measurement.

@@ -324,6 +324,9 @@ fn running(world: &World) {
     for file in ["hosts/good1/node/cluster.key", "local/cluster.key"] {
         assert_eq!(fs::metadata(world.at(file)).unwrap().permissions().mode() & 0o777, 0o600, "{file}");
     }
+    // The hosts send from 127.0.0.1, which the inventory does not name.
+    let arguments = fs::read_to_string(format!("/proc/{}/cmdline", world.statuses()[0]["pid"])).unwrap();
+    has(&arguments, &["--allow-clients=127.0.0.1,127.0.98.1,127.0.98.2,"]);
     // Nodes know each other's sites; clients of the course take addresses only.
     let (members, servers) = ("hosts/good1/node/servers.txt", "local/servers.txt");
     let [members, servers] = [members, servers].map(|file| fs::read_to_string(world.at(file)).unwrap());
@@ -404,7 +407,7 @@ fn restarting(world: &World) {
     let after = pids();
     assert!(before.iter().all(|pid| !after.contains(pid)), "{before:?} {after:?}");
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", after[0])).unwrap();
-    has(&arguments, &["--admin-commands=key", "--verify-source=on"]);
+    has(&arguments, &["--admin-commands=key", "--verify-source=on", "--allow-clients=127.0.99.1\0"]);
     has(&fs::read_to_string(world.at("local/settings.json")).unwrap(), &["\"locked\":true"]);
 }
 

@@ -25,7 +25,7 @@ pub fn with_cluster(
     matches: &ArgMatches,
     body: impl FnOnce() -> Result<bool>,
 ) -> Result<bool> {
-    let (plan, at_once) = (plan(inventory, matches)?, at_once(matches));
+    let (plan, at_once) = (plan(inventory, matches)?.admitting_hosts(fleet, matches)?, at_once(matches));
     let hosts = plan.inventory.all();
     let starts =
         fleet.on_all(&hosts, at_once, |host| remove_data(fleet, host).and_then(|()| plan.start(fleet, host)));
