@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
+use violet_link::scenario::lookalike_message;
 
 /// Longest name of a host, so that tables stay readable.
 pub const NAME_BYTES_MAX: usize = 64;
@@ -22,7 +23,8 @@ pub fn parse(path: &Path, text: &str) -> Result<Inventory> {
     let file = path.display();
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().map_or(1, |span| 1 + text[..span.start].matches('\n').count());
-        anyhow!("{file}: line {line}: {}", error.message().replace('\n', " "))
+        let message = lookalike_message(text, &error).unwrap_or_else(|| error.message().replace('\n', " "));
+        anyhow!("{file}: line {line}: {message}")
     })?;
     known_keys(&format!("{file}"), &table, &["defaults", "node", "host"])?;
     let mut defaults = Host::new("", "");
@@ -93,7 +95,7 @@ fn node(place: &str, value: Option<&Value>) -> Result<(Option<String>, BTreeMap<
             let value = match value {
                 Value::String(text) => text.clone(),
                 Value::Integer(_) | Value::Float(_) | Value::Boolean(_) => value.to_string(),
-                // An empty list would allow all clients.
+                // An empty list would count as no setting.
                 Value::Array(list) if name == "allow-clients" && !list.is_empty() => {
                     texts(&place, name, value)?.join(",")
                 }
@@ -416,6 +418,7 @@ mod tests {
             host("ssh_options = [\"controlpath=x\"]").contains("'controlpath=x' is not allowed; include %C")
         );
         assert!(host("node_address = \"10.0.0.1:5\"").contains("an IP address in quotes"));
+        assert!(host("cores\u{a0}= 2").contains("line 4: 'cores\u{a0}= 2': has a non-breaking space"));
         assert!(host("cores = 0").contains("at least 1"));
         for site in ["New York", "a:b", "a#b", "a-name-of-more-than-thirty-two-bytes"] {
             let said = host(&format!("site = \"{site}\""));

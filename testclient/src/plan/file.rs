@@ -16,6 +16,7 @@ use toml::de::{DeTable, DeValue};
 use super::step::{ClusterSettings, Fault, Head, KINDS, Kind, Plan, Step};
 use super::words;
 use crate::plan::orders::settings::{SETTINGS, Settings};
+use violet_link::scenario::lookalike_message;
 use violet_measure::load::waits;
 
 /// The TOML keys that every step accepts.
@@ -65,7 +66,7 @@ pub fn parse(file: &str, text: &str, changes: &[Change]) -> Result<Plan> {
     let parsed = DeTable::parse(text).map_err(|error| {
         // The second line of a message says what was expected; both fit into one.
         let message = error.message().trim().lines().collect::<Vec<_>>().join(", ");
-        source.say(error.span(), &message)
+        source.say(error.span(), &lookalike_message(text, &error).unwrap_or(message))
     })?;
     let whole = parsed.span();
     let mut head = parsed.into_inner();
@@ -288,7 +289,8 @@ impl<'a> Source<'a> {
                 self.say(Some(span), &format!("this step has no \"do\" key; set it to one of {kinds}"))
             );
         };
-        let name = text("name")?.map_or_else(|| word.clone(), |(name, _)| name);
+        // Every output gives a name one line.
+        let name = text("name")?.map_or_else(|| word.clone(), |(name, _)| name.replace('\n', " "));
         let Some(takes) = takes(&word) else {
             let instead = words::instead(&word, KINDS);
             return Err(self.say(Some(word_span), &format!("unknown step kind {word:?}; {instead}")));
@@ -543,6 +545,12 @@ pause-seconds = 0.5
     }
 
     #[test]
+    fn a_step_name_is_one_line() {
+        let plan = parse("mine.toml", &PLAN.replace("\"steady\"", "\"a\\nb\""), &[]).unwrap();
+        assert_eq!(plan.steps[1].name, "a b");
+    }
+
+    #[test]
     fn typos_are_named_with_their_line_and_the_right_word() {
         check("seconds = 2", "secnds = 2", "mine.toml:5: unknown key \"secnds\"; did you mean \"seconds\"?");
         check(
@@ -596,6 +604,11 @@ pause-seconds = 0.5
             "mine.toml:11: rates (open loop, requests per second) or clients (closed loop) must be set",
         );
         check("[defaults]", "[[defaults]]", "mine.toml:4: \"defaults\" must be a table, [defaults]");
+        check(
+            "seconds = 2",
+            "seconds\u{a0}= 2",
+            "mine.toml:5: 'seconds\u{a0}= 2': has a non-breaking space or typographic quote; retype it in ASCII",
+        );
         check("name = \"steady\"", "name = 5", "mine.toml:13: \"name\" must be a string");
         check(
             "do = \"wipe\"",
