@@ -13,7 +13,7 @@ use violet_cli_support::text;
 use crate::result::{LAYOUT, RunResult};
 
 /// The size limit for a result file. Parsing takes up to three times the file's size in memory.
-const BYTES_MAX: usize = 1 << 30;
+const BYTES_MAX: usize = 256 << 20;
 
 /// The fields that identify the format of a file.
 #[derive(Deserialize)]
@@ -95,6 +95,15 @@ pub fn write_json(path: &Path, record: &impl Serialize) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_above_the_limit_is_refused() {
+        let path = std::env::temp_dir().join(format!("violet-oversized-{}", std::process::id()));
+        fs::File::create(&path).unwrap().set_len(BYTES_MAX as u64 + 1).unwrap();
+        let message = read(&path).err();
+        fs::remove_file(&path).unwrap();
+        assert!(message.unwrap().ends_with("exceeds the size limit of 256 MiB"));
+    }
 
     #[test]
     fn files_are_tried_and_left_as_they_are() {

@@ -1,6 +1,6 @@
 //! Tables of text, in Markdown.
 
-use violet_cli_support::text::lines_shown;
+use violet_cli_support::text::{lines_shown, shown};
 
 /// A table in Markdown, its columns padded so that it also reads well as it is.
 #[derive(Debug)]
@@ -50,11 +50,12 @@ impl Table {
 
     /// Renders the table, without a trailing newline.
     pub fn text(&self) -> String {
-        let columns = self.rows[0].len();
-        let width =
-            |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        // A line feed in a cell would end its row.
+        let rows = self.mapped(shown).rows;
+        let columns = rows[0].len();
+        let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let widths: Vec<usize> = (0..columns).map(width).collect();
-        let mut lines: Vec<String> = self.rows.iter().map(|row| self.line(row, &widths)).collect();
+        let mut lines: Vec<String> = rows.iter().map(|row| self.line(row, &widths)).collect();
         let dashes = widths.iter().enumerate().map(|(column, &width)| match self.is_left(column) {
             true => "-".repeat(width.max(3)),
             false => "-".repeat(width.max(3) - 1) + ":",
@@ -75,6 +76,13 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_row_is_one_line() {
+        let mut table = Table::new(&["a\nb"], 1);
+        table.row(vec!["c\nde".to_owned()]);
+        assert_eq!(table.text(), "| a\\nb  |\n| ----- |\n| c\\nde |");
+    }
 
     #[test]
     fn tables_line_up() {

@@ -12,6 +12,7 @@ use super::comparison::Comparison;
 use super::groups::Group;
 use super::stacks::Weight;
 use super::{differential, input, warnings};
+use violet_results::escape::{markdown, markdown_code};
 use violet_results::table::Table;
 
 /// The file with the comparison tables.
@@ -73,10 +74,10 @@ pub fn write(comparison: &Comparison, folder: &Path) -> Result<String> {
 
 fn tables(comparison: &Comparison) -> String {
     let (before, after) = (comparison.before.input, comparison.after.input);
-    let mut text = format!("# {} to {}\n\n", before.name, after.name);
+    let mut text = format!("# {} to {}\n\n", markdown(&before.name), markdown(&after.name));
     for (what, input) in [("Before", before), ("After", after)] {
         text += &format!("{what}: {}", input.about);
-        text.extend(input.warnings().iter().map(|warning| format!(" **{warning}**")));
+        text.extend(input.warnings().iter().map(|warning| format!(" **{}**", markdown(warning))));
         text += "\n\n";
     }
     let noise = if comparison.cpu.is_some() {
@@ -85,7 +86,8 @@ fn tables(comparison: &Comparison) -> String {
         "A row is marked as noise if the sampling error can explain its change. The variation between runs is \
          unknown; compare two profiles of one configuration to see it."
     };
-    text += &format!("{}\n\n{noise}\n\n", comparison.findings().join("\n\n"));
+    text.extend(comparison.findings().iter().map(|finding| markdown(finding) + "\n\n"));
+    text += &format!("{noise}\n\n");
     // Groups are defined by module paths.
     if !before.is_graph && !after.is_graph {
         text += &format!("## Groups\n\n{}\n\n", group_table(comparison).text());
@@ -143,7 +145,8 @@ fn frame_table(comparison: &Comparison, count: impl Fn(&Weight) -> u64) -> Table
     let mut table = empty_table("frame", comparison.is_timed);
     let hidden = [before, after].map(|side| side.stacks.kept_samples_min());
     for (_, name, old, new) in rows.into_iter().take(FRAMES_SHOWN_MAX) {
-        table.row(row(&format!("`{name}`"), comparison, [old, new], comparison.verdict([old, new], hidden)));
+        let name = markdown_code(name).replace('|', "\\|");
+        table.row(row(&name, comparison, [old, new], comparison.verdict([old, new], hidden)));
     }
     table
 }

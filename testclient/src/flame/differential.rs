@@ -12,7 +12,7 @@ use super::comparison::{Comparison, Side};
 use super::noise::NOISE;
 use super::picture;
 use super::stacks::Stacks;
-use super::svg::Paint;
+use super::svg::{Paint, printable};
 
 /// The graph of the second profile.
 pub const FORWARD_FILE: &str = "before-to-after.svg";
@@ -114,5 +114,5 @@ fn as_drawn(path: &str) -> String {
     let numbered = thread.rsplit_once('-').filter(|(_, number)| number.parse::<u16>().is_ok());
     let mut names = vec![numbered.map_or(thread, |(pool, _)| pool)];
     names.extend(frames.map(|name| name.rmatch_indices("::").nth(1).map_or(name, |(at, _)| &name[at + 2..])));
-    names.join(";").replace("_[", " [")
+    printable(&names.join(";").replace("_[", " ["))
 }

@@ -67,8 +67,8 @@ pub fn draw_painted(
 
 fn options(title: &str, subtitle: &str) -> Options<'static> {
     let mut options = Options::default();
-    title.clone_into(&mut options.title);
-    options.subtitle = Some(subtitle.to_owned());
+    options.title = svg::printable(title);
+    options.subtitle = Some(svg::printable(subtitle));
     options.min_width = WIDTH_PERCENT_MIN;
     // The same frame has the same colour in every picture, and a picture taken again differs little.
     options.hash = true;
@@ -78,7 +78,7 @@ fn options(title: &str, subtitle: &str) -> Options<'static> {
 
 fn render(options: &mut Options<'_>, stacks: &Stacks) -> Result<String> {
     let mut svg = Vec::new();
-    flamegraph::from_lines(options, stacks.text().lines(), &mut svg)
+    flamegraph::from_lines(options, stacks.renamed(svg::printable).text().lines(), &mut svg)
         .with_context(|| format!("cannot draw {}", options.title))?;
     Ok(String::from_utf8(svg)?)
 }

@@ -1,12 +1,12 @@
 //! A profile's metadata, stored as `meta.json`.
 
 use std::cmp::Ordering;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use serde::{Deserialize, Serialize};
+use violet_cli_support::text;
 #[cfg(target_os = "linux")]
 use violet_measure::bench;
 
@@ -17,6 +17,8 @@ use violet_measure::tally::Tally;
 
 /// The metadata file in a profile's folder.
 pub const META_FILE: &str = "meta.json";
+/// The size limit of a profile's metadata, here or in a `.costs.json`.
+pub const META_BYTES_MAX: usize = 1 << 20;
 /// The file with the folded stacks.
 pub const STACKS_FILE: &str = "stacks.folded";
 /// The file with the flame graph.
@@ -272,7 +274,7 @@ impl Meta {
     /// `meta.json` is unreadable or invalid.
     pub fn read(folder: &Path) -> Result<Self> {
         let path = folder.join(META_FILE);
-        let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = text::read(&path, META_BYTES_MAX).map_err(|why| anyhow!("cannot read {why}"))?;
         serde_json::from_str(&text).with_context(|| path.display().to_string())
     }
 }

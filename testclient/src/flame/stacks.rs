@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use violet_cli_support::text;
 
 use super::names;
@@ -15,7 +15,9 @@ use super::names;
 /// Subtrees with fewer samples than one in this many are cut off.
 const SHARE_MIN_INVERSE: u64 = 400;
 /// The size limit of a profile file.
-pub const BYTES_MAX: usize = 1 << 30;
+pub const BYTES_MAX: usize = 64 << 20;
+/// The most frames of a stack, including its thread. Comparing stacks takes time quadratic in their depth.
+const FRAMES_MAX: usize = 1_024;
 
 /// Samples by stack.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +53,7 @@ impl Stacks {
     /// Reads folded lines.
     ///
     /// # Errors
-    /// A line is malformed, or there are no stacks.
+    /// A line is malformed or too deep, or there are no stacks.
     pub fn parse(text: &str) -> Result<Self> {
         let mut stacks = Self::default();
         for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
@@ -60,6 +62,7 @@ impl Stacks {
             let Some((stack, samples)) = parsed else {
                 bail!("line {} is not a stack followed by a count", index + 1);
             };
+            check_depth(ends(stack).count()).with_context(|| format!("line {}", index + 1))?;
             *stacks.counts.entry(stack.to_owned()).or_default() += samples;
         }
         if stacks.counts.is_empty() {
@@ -161,6 +164,12 @@ pub struct Weight {
     pub with_callees: u64,
     /// Self samples: in the frame itself.
     pub alone: u64,
+}
+
+/// Refuses a stack of more than [`FRAMES_MAX`] frames.
+pub fn check_depth(frames: usize) -> Result<()> {
+    ensure!(frames <= FRAMES_MAX, "a stack exceeds the limit of {FRAMES_MAX} frames");
+    Ok(())
 }
 
 /// Where each frame of a stack ends.

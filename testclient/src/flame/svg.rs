@@ -5,8 +5,11 @@
 use std::cmp::Reverse;
 
 use anyhow::{Context, Result};
+use violet_cli_support::text;
 
-use super::stacks::Stacks;
+use super::stacks::{Stacks, check_depth};
+
+const MALFORMED: &str = "not a complete flame graph of 'violet profile'";
 
 struct Frame {
     name: String,
@@ -52,12 +55,9 @@ pub fn repaint(svg: &str, paint: &dyn Fn(&str) -> Paint) -> Option<String> {
 
 /// The stacks of a graph, which has none if nothing was sampled.
 pub fn stacks(svg: &str) -> Result<Stacks> {
-    parse(svg).context("not a complete flame graph of 'violet profile'")
-}
-
-fn parse(svg: &str) -> Option<Stacks> {
-    let body = svg.trim_end().strip_suffix("</svg>")?;
-    let mut frames: Vec<Frame> = body.split("<title>").skip(1).map(frame).collect::<Option<_>>()?;
+    let body = svg.trim_end().strip_suffix("</svg>").context(MALFORMED)?;
+    let mut frames: Vec<Frame> =
+        body.split("<title>").skip(1).map(frame).collect::<Option<_>>().context(MALFORMED)?;
     frames.sort_by_key(|frame| (frame.start, Reverse(frame.y)));
     let (mut stacks, mut open) = (Stacks::default(), Vec::<Frame>::new());
     for next in frames.into_iter().map(Some).chain([None]) {
@@ -71,11 +71,12 @@ fn parse(svg: &str) -> Option<Stacks> {
             open.pop();
         }
         if let Some((caller, callee)) = open.last_mut().zip(next.as_ref()) {
-            caller.own = caller.own.checked_sub(callee.own)?;
+            caller.own = caller.own.checked_sub(callee.own).context(MALFORMED)?;
         }
         open.extend(next);
+        check_depth(open.len().saturating_sub(1))?;
     }
-    Some(stacks)
+    Ok(stacks)
 }
 
 fn frame(text: &str) -> Option<Frame> {
@@ -93,6 +94,11 @@ fn split_title(text: &str) -> Option<(&str, &str)> {
 
 fn attribute<'a>(markup: &'a str, name: &str) -> Option<&'a str> {
     markup.split_once(&format!(" {name}=\""))?.1.split('"').next()
+}
+
+/// Escapes the characters that XML forbids even as entities, or that a reader could not see.
+pub fn printable(text: &str) -> String {
+    text::shown(text).replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}")
 }
 
 fn unescape(name: &str) -> String {

@@ -269,3 +269,48 @@ fn files_of_violet_profile_are_compared_by_time_if_both_have_costs_and_otherwise
         ends_with(&diff, code, expected);
     }
 }
+
+#[test]
+fn names_of_files_and_frames_stay_text() {
+    let folder = Folder::new("names");
+    let (out, name) = (folder.0.display(), "<b>\u{1}*x*");
+    fs::write(folder.0.join(name), "t;a|`\u{1}\u{ffff}b 900\n").unwrap();
+    fs::write(folder.0.join("b"), "t;c 900\n").unwrap();
+    ends_with(&format!("flame diff --out {out} --before {out}/{name} --after {out}/b"), 0, "");
+    let [table, svg] =
+        ["table.md", "after-to-before.svg"].map(|it| folder.read(&format!("{name}-to-b/{it}")));
+    assert!(table.contains(r"/&lt;b&gt; \*x\* to ") && table.contains(r"| `` a\|`"), "{table}");
+    assert!(!svg.contains(['\u{1}', '\u{ffff}']), "{svg}");
+    assert!(svg.contains("b (100.00 to 0.00 % of the samples"), "{svg}");
+}
+
+#[test]
+fn profiles_above_a_limit_are_refused() {
+    let folder = Folder::new("limits");
+    let out = folder.0.display();
+    let diff = |name: &str, code, expected| {
+        ends_with(
+            &format!("flame diff --out {out} --before {out}/{name} --after {out}/{name}"),
+            code,
+            expected,
+        );
+    };
+    for (frames, code, expected) in [(1_024, 0, ""), (1_025, 2, "a stack exceeds the limit of 1024 frames")] {
+        let stack = Vec::from_iter((0..frames).map(|frame| format!("f{}", frame % 2))).join(";");
+        fs::write(folder.0.join("deep"), format!("{stack} 900\n")).unwrap();
+        diff("deep", code, expected);
+        let frame = |y| format!(r#"<title>f{} (9)</title><rect y="{y}" fg:x="0" fg:w="9"/>"#, y % 2);
+        let graph = format!("<svg>{}</svg>", String::from_iter((0..=frames).map(frame)));
+        fs::write(folder.0.join("deep.svg"), graph).unwrap();
+        diff("deep.svg", code, expected);
+    }
+    let grow = |name, bytes| fs::File::create(folder.0.join(name)).unwrap().set_len(bytes).unwrap();
+    grow("large", (64 << 20) + 1);
+    diff("large", 2, "exceeds the size limit of 64 MiB");
+    folder.profile("taken", 100, 20.0, "t;x 10\n");
+    fs::write(folder.0.join("small"), "t;x 10\n").unwrap();
+    for (profile, metadata) in [("taken", "taken/meta.json"), ("small", "small.costs.json")] {
+        grow(metadata, (1 << 20) + 1);
+        diff(profile, 2, "exceeds the size limit of 1 MiB");
+    }
+}
