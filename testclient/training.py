@@ -21,9 +21,9 @@ import violet
 #: The node count, the seconds of each course load, and the settings.
 CLUSTERS = [
     (8, 8, ""),
-    (3, 1, "data=DIR cut-frames=always"),
+    (3, 1, "data=DIR durability=buffered cut-frames=always"),
     (1, 1, "data=DIR workers=4 values=disk durability=sync"),
-    (3, 1, "data=DIR consistency=strict"),
+    (3, 1, "data=DIR durability=buffered consistency=strict"),
     (3, 1, "data=DIR replicas=1 backups=2"),
 ]
 MEMCACHED_OFFSET = 10

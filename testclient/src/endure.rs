@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 pub use self::arguments::EndureArguments;
 use self::network::{Layout, Network};
 use self::trial::{Figure, Trial};
-use crate::servers::nodes::{Nodes, Recipe};
+use crate::servers::nodes::{ALLOW_EMULATED, Nodes, Recipe, with_default};
 use crate::session::cluster::{Finding, StageResult};
 use violet_measure::machine;
 use violet_measure::report::Preamble;
@@ -115,7 +115,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-full",
-        about: "all nodes are killed at once with --data, 10 times: only the last 150 ms of writes may be lost",
+        about: "with durability=buffered, all nodes are killed at once, 10 times: only the last 150 ms may be lost",
         nodes: 7,
         keys: 2_000,
         settings: &[],
@@ -408,11 +408,12 @@ fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Resul
     let program = arguments.violet.clone().context("specify the violet binary with --violet")?;
     // A bare file name would be looked up in `PATH`.
     let whole = |path: &PathBuf| path.canonicalize().with_context(|| path.display().to_string());
+    let settings = settings(scenario, &arguments.settings);
     let recipe = Recipe {
         program: whole(&program)?,
         other: arguments.other.as_ref().map(whole).transpose()?,
         directory: arguments.dir.join(scenario.name),
-        settings: settings(scenario, &arguments.settings),
+        settings: if is_emulated { with_default(settings, ALLOW_EMULATED) } else { settings },
     };
     let mut nodes = Nodes::new(recipe, &addresses)?;
     let network = if is_emulated { Some(Network::enter(scenario.layout)?) } else { None };
@@ -443,10 +444,7 @@ fn run_one(scenario: &Scenario, arguments: &EndureArguments, seed: u64) -> Resul
 
 /// Merges the scenario's node settings with the user's, which take precedence. A node accepts each setting only once.
 fn settings(scenario: &Scenario, given: &[String]) -> Vec<String> {
-    let name = |setting: &str| setting.split('=').next().unwrap_or_default().to_owned();
-    let is_given = |setting: &&&str| given.iter().any(|given| name(given) == name(setting));
-    let own = scenario.settings.iter().filter(|setting| !is_given(setting));
-    own.map(ToString::to_string).chain(given.iter().cloned()).collect()
+    scenario.settings.iter().copied().fold(given.to_vec(), with_default)
 }
 
 impl Record {
@@ -516,7 +514,7 @@ mod tests {
             assert_eq!(settings(scenario, &given), expected);
         };
         check(&[], &["hints-mib=1"]);
-        check(&["replicas=2"], &["hints-mib=1", "replicas=2"]);
+        check(&["replicas=2"], &["replicas=2", "hints-mib=1"]);
         check(&["hints-mib=9", "replicas=2"], &["hints-mib=9", "replicas=2"]);
     }
 }

@@ -6,6 +6,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 
+NETWORK = "10.79.0.0/16"
 SERVER_HOST = "10.79.1.2"
 CLONE_NEWNET = 0x40000000
 ENDS = ("servers", "client")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from network import SERVER_HOST
+from network import NETWORK, SERVER_HOST
 
 START_SECONDS_MAX = 30
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
@@ -43,7 +43,7 @@ def await_reply(port: int, request: bytes, expected: bytes) -> None:
 def start_violet(stack: contextlib.ExitStack, binary: Path, nodes: int) -> Servers:
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
     command = (binary, "cluster", f"--nodes={nodes}", f"--host={SERVER_HOST}", "--port=4410", f"--dir={folder}")
-    cluster = stack.enter_context(running(*command, stdout=subprocess.PIPE))
+    cluster = stack.enter_context(running(*command, f"--set=allow-clients={NETWORK}", stdout=subprocess.PIPE))
     # It then stops its nodes, which frees the ports for the next row.
     stack.callback(cluster.wait)
     stack.callback(cluster.terminate)

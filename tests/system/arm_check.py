@@ -59,7 +59,7 @@ class Cluster:
                 data = self.directory / f"node-{number}"
                 # One worker and several use different allocators.
                 settings = {"data": data, "cluster_key_file": self.key_file, "workers": 1 + number % 2}
-                command = serve_command(build.violet, address, self.addresses, **settings)
+                command = serve_command(build.violet, address, self.addresses, durability="buffered", **settings)
                 nodes.append(stack.enter_context(Process(f"{build.name} node", command, data.with_suffix(".log"))))
             for node in nodes:
                 node.wait_until_ready(lambda: self.ask(builds[0], "health", check=False).returncode == 0)

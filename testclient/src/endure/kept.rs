@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 
 use super::power_loss::PowerLoss;
 use super::trial::{Tolerance, Trial};
+use crate::servers::nodes::{BUFFERED, Nodes};
 use crate::session::cluster::{Finding, StageResult};
 use crate::session::judge::OperationKind;
 
@@ -20,15 +21,22 @@ const LOAD_SECONDS: u64 = 2;
 /// The mean time over which the restarts of all nodes are staggered.
 const BACK_WITHIN_MILLIS: usize = 3_000;
 
-/// Gives each node an empty data directory, and returns the paths.
+/// Gives each node an empty data directory with the settings of [`data_settings`], and returns the paths.
 pub(super) fn give_directories(trial: &mut Trial, everyone: &[usize]) -> Result<Vec<PathBuf>, Finding> {
     let directories: Vec<PathBuf> = everyone.iter().map(|&node| directory_of(trial, node)).collect();
     for (&node, directory) in everyone.iter().zip(&directories) {
         // Remove the previous run's directory, if any.
         let _ = fs::remove_dir_all(directory);
-        trial.nodes.set(node, &[&format!("data={}", directory.display())]);
+        let settings = data_settings(&trial.nodes, directory);
+        trial.nodes.set(node, &Vec::from_iter(settings.iter().map(String::as_str)));
     }
     Ok(directories)
+}
+
+/// The settings of a node that keeps its data in `directory`. Its log is buffered, unless the scenario or the user chose.
+pub(super) fn data_settings(nodes: &Nodes, directory: &Path) -> Vec<String> {
+    let durability = nodes.setting("durability").is_none().then(|| BUFFERED.to_owned());
+    [format!("data={}", directory.display())].into_iter().chain(durability).collect()
 }
 
 /// A node's data directory.

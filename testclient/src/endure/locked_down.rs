@@ -23,7 +23,7 @@ use violet_client::{AccessKey, Client, Format};
 
 use super::held_back;
 use super::trial::Trial;
-use crate::servers::nodes::{Nodes, Recipe};
+use crate::servers::nodes::{BUFFERED, Nodes, Recipe, with_default};
 use crate::servers::scratch::Scratch;
 use crate::session::cluster::{Finding, StageResult};
 use violet_measure::bench::with_loopback_mtu;
@@ -80,7 +80,9 @@ impl Deployment {
         fs::write(files.join("wrong.key"), trial.random.bytes(32)).context(failed)?;
         let small_buffers =
             held_back::build(&directory, "small_buffers", include_str!("locked_down/small_buffers.c"))?;
-        let mut settings = trial.options.settings.clone();
+        // Unlike a network, `any` leaves the clients unverified, so they must return cookies.
+        let defaults = [BUFFERED, "allow-clients=any"];
+        let mut settings = defaults.into_iter().fold(trial.options.settings.clone(), with_default);
         settings.push(format!("config={}", files.join("violet.toml").display()));
         let addresses: Vec<SocketAddr> =
             (0..hosts.len()).map(|node| (topology::address(node), trial.options.port).into()).collect();

@@ -58,8 +58,11 @@ pub fn upgrade(trial: &mut Trial) -> StageResult {
         return Err(Finding::Skip(how.to_owned()));
     }
     let everyone: Vec<usize> = (0..trial.nodes.addresses().len()).collect();
-    give_directories(trial, &everyone)?;
-    everyone.iter().for_each(|&node| trial.nodes.set_release(node, true));
+    for (node, directory) in give_directories(trial, &everyone)?.iter().enumerate() {
+        // Each release runs with its own default durability, as in a user's upgrade.
+        trial.nodes.set(node, &[&format!("data={}", directory.display())]);
+        trial.nodes.set_release(node, true);
+    }
     one_by_one(
         trial,
         [

@@ -26,6 +26,20 @@ const END_POLL: Duration = Duration::from_millis(10);
 /// How many final log lines are shown for a node that exited unexpectedly.
 const LOG_LINES_SHOWN: usize = 8;
 
+/// The durability of the scenarios and benchmark rows that do not wait for fsyncs.
+pub const BUFFERED: &str = "durability=buffered";
+/// Admits every host of an emulated network. Earlier releases do not know `any`.
+pub const ALLOW_EMULATED: &str = "allow-clients=198.18.0.0/15";
+
+/// Adds `default` to `settings`, unless one of them has its name. All are NAME=VALUE.
+pub fn with_default(settings: impl IntoIterator<Item = String>, default: &str) -> Vec<String> {
+    let mut settings = Vec::from_iter(settings);
+    if !settings.iter().any(|setting| setting.split('=').next() == default.split('=').next()) {
+        settings.push(default.to_owned());
+    }
+    settings
+}
+
 /// What all nodes of a scenario share.
 #[derive(Clone, Debug)]
 pub struct Recipe {
@@ -354,4 +368,15 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
 
 fn cannot(what: &str, path: &Path) -> String {
     format!("cannot {what} {}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_given_setting_replaces_the_default() {
+        assert_eq!(with_default(["workers=2".to_owned()], BUFFERED), ["workers=2", BUFFERED]);
+        assert_eq!(with_default(["durability=sync".to_owned()], BUFFERED), ["durability=sync"]);
+    }
 }

@@ -9,7 +9,7 @@ use rustix::process::Pid;
 use violet_client::Format;
 
 use super::health::HealthPoller;
-use super::nodes::{Nodes, Recipe};
+use super::nodes::{ALLOW_EMULATED, Nodes, Recipe, with_default};
 use super::scratch::Scratch;
 use violet_measure::interrupt::Stop;
 
@@ -109,7 +109,9 @@ impl OwnCluster {
     pub fn start_in_namespaces(home: &Home, places: Vec<(SocketAddr, PathBuf)>) -> Result<Self> {
         let (servers, namespaces): (Vec<_>, Vec<_>) = places.into_iter().unzip();
         let everyone = Vec::from_iter(0..servers.len());
-        let mut cluster = Self { nodes: Nodes::new(home.recipe(), &servers)?, servers, scratch: None };
+        let recipe =
+            Recipe { settings: with_default(home.settings.clone(), ALLOW_EMULATED), ..home.recipe() };
+        let mut cluster = Self { nodes: Nodes::new(recipe, &servers)?, servers, scratch: None };
         for (node, namespace) in namespaces.into_iter().enumerate() {
             cluster.nodes.place_in_namespace(node, namespace);
             cluster.nodes.start(node, &everyone)?;

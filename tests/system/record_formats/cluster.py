@@ -62,7 +62,8 @@ class Cluster:
 
     def settings(self, node: int) -> dict[str, str]:
         """A node's settings, without its addresses and paths. In a cluster, the second node has its own ID."""
-        settings = {"memory_mib": 64, **self.mode.settings, **({"node_id": "second"} if node == 1 else {})}
+        settings = {"memory_mib": 64, "durability": "buffered", **self.mode.settings}
+        settings |= {"node_id": "second"} if node == 1 else {}
         return {name.replace("_", "-"): str(it) for name, it in settings.items() if self.release.has_setting(name)}
 
     def running(self) -> list[int]:

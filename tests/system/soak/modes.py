@@ -20,10 +20,10 @@ class Mode(Promises):
 
 
 MODES = (
-    Mode("default", ""),
+    Mode("default", "--durability buffered"),
     Mode("sync", "--durability sync", survives_kill_all=True),
-    Mode("cache", "--when-full evict", memory_mib=32, evicts=True),
-    Mode("strict", "--consistency strict", linearizable=True),
+    Mode("cache", "--when-full evict --durability buffered", memory_mib=32, evicts=True),
+    Mode("strict", "--consistency strict --durability buffered", linearizable=True),
     Mode("strict-sync", "--consistency strict --durability sync", linearizable=True, survives_kill_all=True),
     Mode("backups", "--replicas 1 --backups 2", linearizable=True, has_snapshots=False, value_bytes_max=59_000),
 )

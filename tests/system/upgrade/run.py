@@ -25,8 +25,10 @@ ITEMS = modes.Mode("items", "--memcached-flush on")
 # With format=1, the previous release has no items and refuses a memcached port.
 PRIVATE = modes.Mode("private", "--format 1", has_memcached=False)
 DISK = modes.Mode("disk", "--values disk --durability sync")
-SOAKED = [mode for mode in modes.MODES if mode.name in ("cache", "strict", "backups")]
-MODES = {mode.name: mode for mode in (ITEMS, PRIVATE, DISK, *SOAKED)}
+# Like ITEMS and PRIVATE, it runs each release with its own default durability.
+STRICT = modes.Mode("strict", "--consistency strict", linearizable=True)
+SOAKED = [mode for mode in modes.MODES if mode.name in ("cache", "backups")]
+MODES = {mode.name: mode for mode in (ITEMS, PRIVATE, DISK, STRICT, *SOAKED)}
 # The load runs for so long before the first restart, and after each.
 WARM_UP_SECONDS, PAUSE_SECONDS = 5, 1.5
 # A run in which one of these counts is 0 has shown too little.

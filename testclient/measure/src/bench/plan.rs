@@ -105,7 +105,7 @@ impl Group {
             Self::Workers => "closed loop, Violet with 1 and 4 workers, no CPU pinning, 100 B",
             Self::Batches => "closed loop, batches (session IDs) or pipelines of 16, 50 % GET, 100 B",
             Self::Disk => {
-                "closed loop, 100 % PUT, with and without persistence, 100 B and 1,000 B; needs --only"
+                "closed loop, 100 % PUT, with and without a log (durability=buffered), 100 B and 1,000 B; needs --only"
             }
         }
     }

@@ -45,7 +45,7 @@ pub enum Subject {
     Memcached,
     /// Redis, over TCP.
     Redis,
-    /// Violet with one worker, which keeps its data on a disk.
+    /// Violet with one worker, which keeps its data on a disk with `durability=buffered`.
     VioletDisk,
     /// Redis with an append-only file that is fsynced every second.
     RedisDisk,
@@ -170,7 +170,7 @@ impl Recipe {
                 command
             }
             Subject::VioletDisk => {
-                let mut command = self.violet(port, &["workers=1"]);
+                let mut command = self.violet(port, &["workers=1", "durability=buffered"]);
                 command.arg("--data").arg(self.empty_directory(subject)?);
                 command
             }

@@ -16,6 +16,7 @@ use super::runner::Runner;
 use super::sample::{self, VIOLET};
 use super::strict::{STRICT, await_complete_chains};
 use crate::bench::subjects::PORTS;
+use crate::servers::nodes::{BUFFERED, with_default};
 use crate::servers::own::{Home, OwnCluster};
 use violet_measure::interrupt::Stop;
 
@@ -36,12 +37,17 @@ const SECONDS_MAX: u32 = 900;
 pub fn measure(runner: &Runner<'_>, method: Steady) -> Measured {
     let (nodes, pinning) = if method == Steady::Expiring { (1, Pinning::Apart) } else { (3, Pinning::Free) };
     let (is_strict, port) = (method == Steady::StrictFull, runner.arguments.port);
+    let given = runner.arguments.settings.clone();
     let home = Home {
         violet: runner.violet.clone(),
         directory: runner.directory.join("violet-steady"),
         port,
         admin_port: None,
-        settings: runner.arguments.settings.iter().cloned().chain(is_strict.then(|| STRICT.into())).collect(),
+        settings: if is_strict {
+            with_default(given.into_iter().chain([STRICT.into()]), BUFFERED)
+        } else {
+            given
+        },
         has_data: is_strict,
     };
     let ports: Vec<SocketAddr> =

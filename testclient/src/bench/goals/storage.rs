@@ -25,6 +25,7 @@ use super::runner::Runner;
 use violet_measure::interrupt::Stop;
 use violet_measure::load::IdKind;
 
+use crate::servers::nodes::{BUFFERED, with_default};
 use crate::servers::own::{Home, OwnCluster};
 
 const VALUE_BYTES: usize = 1_000;
@@ -64,7 +65,7 @@ impl Node {
             directory: runner.directory.join(format!("violet-storage-{index}")),
             port: runner.arguments.port + index,
             admin_port: None,
-            settings: runner.arguments.settings.iter().cloned().chain(own).collect(),
+            settings: with_default(runner.arguments.settings.iter().cloned().chain(own), BUFFERED),
             has_data: true,
         };
         let cluster = runner.pinned(Pinning::Apart, || OwnCluster::start(&home, 1, &Stop::default()))?;

@@ -18,6 +18,7 @@ use super::runner::{Runner, SESSIONS, check_replies};
 use super::sample::{self, DEFAULT_MODE, ETCD, Sample, VIOLET};
 use crate::bench::subjects::{self, PORTS, REPLICAS, Running};
 use crate::bench::turns::with_long_timeouts;
+use crate::servers::nodes::{BUFFERED, with_default};
 use crate::servers::own::Home;
 use crate::servers::scratch::Scratch;
 use violet_measure::load::IdKind;
@@ -126,7 +127,10 @@ impl Subject {
             directory: runner.directory.join(format!("violet-modes-{index}")),
             port: runner.arguments.port + index * PORTS,
             admin_port: None,
-            settings: with_long_timeouts(&runner.arguments.settings, nodes).into_iter().chain(own).collect(),
+            settings: with_default(
+                with_long_timeouts(&runner.arguments.settings, nodes).into_iter().chain(own),
+                BUFFERED,
+            ),
             has_data: true,
         };
         let mut subject =

@@ -13,6 +13,7 @@ use violet_cli_support::child;
 
 use super::Setup;
 use super::cost::{Costs, JoinBudget, MIB, Meter};
+use crate::endure::kept::data_settings;
 use crate::endure::trial::Trial;
 use crate::servers::health::Account;
 use crate::servers::scratch::Scratch;
@@ -125,8 +126,8 @@ impl Pass<'_> {
             if directory.exists() {
                 fs::remove_dir_all(&directory).map_err(io_failure(&directory))?;
             }
-            let data = format!("data={}", directory.display());
-            let settings: Vec<&str> = self.setup.settings.iter().chain([&data]).map(String::as_str).collect();
+            let data = data_settings(nodes, &directory);
+            let settings: Vec<&str> = self.setup.settings.iter().chain(&data).map(String::as_str).collect();
             nodes.set(node, &settings);
         }
         self.trial.start_cluster(founders)?;
