@@ -188,7 +188,8 @@ impl Directory {
             if file.metadata()?.blocks() * BLOCK_BYTES < SEGMENT_BYTES as u64 {
                 match fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64) {
                     // Without preallocation a later write may find the disk full; it is retried then.
-                    Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOSPC | Errno::DQUOT) => {}
+                    Ok(())
+                    | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::NOSPC | Errno::DQUOT | Errno::INTR) => {}
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -235,19 +236,21 @@ fn sync_parent(directory: &Path) -> io::Result<()> {
 
 /// Preallocates a zeroed slot.
 fn preallocate(file: &File) -> io::Result<()> {
-    const PIECE_BYTES: usize = 256 << 10;
     file.set_len(0)?;
-    match fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64) {
-        Ok(()) => {}
-        // Some filesystems allocate space only on write.
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-            for at in (0..SEGMENT_BYTES as u64).step_by(PIECE_BYTES) {
-                file.write_all_at(&[0; PIECE_BYTES], at)?;
-            }
-        }
-        Err(error) => return Err(error.into()),
-    }
+    fallocate(file, FallocateFlags::empty(), 0, SEGMENT_BYTES as u64)
+        .or_else(|error| allocate_by_writing(file, error))?;
     file.sync_all()
+}
+
+/// Fills a slot with zeros, unless `fallocate` has failed because of the disk.
+fn allocate_by_writing(file: &File, error: Errno) -> io::Result<()> {
+    const PIECE_BYTES: usize = 256 << 10;
+    // Some filesystems allocate space only on write. An interrupted call is not retried, because tmpfs undoes its progress,
+    // so the profiler's timer could starve it.
+    if !matches!(error, Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) {
+        return Err(error.into());
+    }
+    (0..SEGMENT_BYTES as u64).step_by(PIECE_BYTES).try_for_each(|at| file.write_all_at(&[0; PIECE_BYTES], at))
 }
 
 /// A log that is written without a node.
@@ -653,4 +656,18 @@ fn fail_with(directory: &Directory, why: &str) -> ! {
     report(&directory.path, why);
     stderr::finish();
     std::process::exit(DISK_STATUS);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_fallocate_is_no_disk_failure() {
+        let file = tempfile::tempfile().unwrap();
+        assert!(allocate_by_writing(&file, Errno::IO).is_err());
+        assert!(is_full(&allocate_by_writing(&file, Errno::NOSPC).unwrap_err()));
+        allocate_by_writing(&file, Errno::INTR).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), SEGMENT_BYTES as u64);
+    }
 }
