@@ -10,7 +10,7 @@
 use std::fmt::Write as _;
 
 use crate::callgrind::Row;
-use crate::cluster::{REPLICAS, SIZES, holder_row};
+use crate::cluster::{REPLICAS, SIZES, holder_row, listed_row};
 use crate::paths::WHOLE;
 
 /// A count may differ by this many parts in a thousand, in either direction: what has become better is to be
@@ -23,6 +23,8 @@ const TOLERANCE_ELSEWHERE: u64 = 200;
 const SLACK: u64 = if cfg!(debug_assertions) { 60 } else { 2 };
 /// A read may grow by this many parts in a thousand from the smallest cluster to the largest.
 const GROWTH_MAX: u64 = 30;
+/// `allow-clients` may add this many parts in a thousand to a read.
+const ALLOW_LIST_COST_MAX: u64 = if cfg!(debug_assertions) { 50 } else { 10 };
 /// What a request of 100 bytes is to take at most from its bytes to those of the reply, and what would be a
 /// triumph.
 const GOALS: [(&str, u64, u64); 2] = [("raw", 250, 160), ("protobuf", 1_000, 800)];
@@ -124,7 +126,7 @@ fn goal(row: &str) -> String {
     found.map_or_else(String::new, |(_, goal, best)| format!(" [goal {goal}, better {best}]"))
 }
 
-/// A read at a holder costs the same in a large cluster.
+/// A read at a holder costs the same in a large cluster, and behind a long `allow-clients`.
 pub fn check_growth(rows: &[Row]) -> Result<(), String> {
     let each = |name: &str| rows.iter().find(|row| row.name == name).map(Row::each);
     for replicas in REPLICAS {
@@ -143,7 +145,13 @@ pub fn check_growth(rows: &[Row]) -> Result<(), String> {
             ));
         }
     }
-    Ok(())
+    match (each(&holder_row(REPLICAS[0], SIZES[0])), each(&listed_row())) {
+        (Some(open), Some(listed)) if open * (1_000 + ALLOW_LIST_COST_MAX) < listed * 1_000 => Err(format!(
+            "a GET takes {open} instructions, and {listed} with allow-clients: more than {} % more",
+            ALLOW_LIST_COST_MAX / 10
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn line(text: &mut String, what: std::fmt::Arguments<'_>) {

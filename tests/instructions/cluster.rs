@@ -9,7 +9,7 @@ use std::hint::black_box;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use violet_base::config::Config;
+use violet_base::config::{Config, Networks};
 use violet_base::ids::OwnAddress;
 use violet_base::metrics::Metric;
 use violet_base::time::{Duration, Instant};
@@ -58,13 +58,18 @@ pub fn holder_row(replicas: usize, members: usize) -> String {
     format!("node raw GET at a holder, N={replicas}, {members} members")
 }
 
+/// The name of the row of the cheapest request behind the longest `allow-clients`, in which the client is last.
+pub fn listed_row() -> String {
+    format!("{}, allow-clients", holder_row(REPLICAS[0], SIZES[0]))
+}
+
 pub fn run(wanted: Wanted<'_>) {
     if !wanted.has("node") && !wanted.has("look up") {
         return;
     }
     for replicas in REPLICAS {
         for &members in SIZES {
-            let mut stage = Stage::new(members, replicas);
+            let mut stage = Stage::new(members, replicas, "");
             stage.reads_here(wanted, &holder_row(replicas, members));
             if members != 15 {
                 continue;
@@ -82,6 +87,9 @@ pub fn run(wanted: Wanted<'_>) {
             }
         }
     }
+    let others: String = (1..Networks::COUNT_MAX).map(|host| format!("192.0.2.{host},")).collect();
+    let allowed = format!("{others}{}", Place::Client(0).address().ip());
+    Stage::new(SIZES[0], REPLICAS[0], &allowed).reads_here(wanted, &listed_row());
 }
 
 /// Names of rows.
@@ -126,10 +134,11 @@ struct Sent {
 }
 
 impl Stage {
-    fn new(members: usize, replicas: usize) -> Self {
+    fn new(members: usize, replicas: usize, allow_clients: &str) -> Self {
         let flag = |name: &str| match name {
             "partitions-log2" => Some(PARTITIONS_LOG2.to_owned()),
             "replicas" => Some(replicas.to_string()),
+            "allow-clients" => Some(allow_clients.to_owned()),
             // No controller beats here while time goes on, and members hear from each other only what is counted.
             "fence-after-ms" | "suspect-after-ms" => Some("60000".to_owned()),
             _ => None,

@@ -45,7 +45,7 @@ const MODES: [Mode; 8] = [
     Mode {
         name: "strict, 3 nodes",
         nodes: 3,
-        settings: "data=data consistency=strict",
+        settings: "data=data consistency=strict durability=buffered",
         workloads: &[Put, Get, BatchedPut, ItemIncrement, MemcachedSet, MemcachedGet],
     },
     Mode {
@@ -69,7 +69,7 @@ const MODES: [Mode; 8] = [
     Mode {
         name: "disk values, 1 node",
         nodes: 1,
-        settings: "data=data values=disk",
+        settings: "data=data values=disk durability=buffered",
         workloads: &[Put, Get, ColdGet],
     },
 ];

@@ -3,34 +3,56 @@
 use super::{Limits, SettingValue};
 use std::net::IpAddr;
 
-/// The most networks in a list, which is searched linearly for each request.
-const NETWORKS_MAX: usize = 256;
-
-/// IPv4 and IPv6 networks, each with its prefix length.
+/// IPv4 and IPv6 networks, each with its prefix length, or `any`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Networks(Vec<(IpAddr, u32)>);
+pub struct Networks {
+    list: Vec<(IpAddr, u32)>,
+    /// The operator admits everyone on purpose. The list is empty then, so it vouches for no source address.
+    is_any: bool,
+}
 
 impl Networks {
+    /// The most networks in a list. A byte can index them.
+    pub const COUNT_MAX: usize = 256;
+
     /// A short hash that ignores the order of the networks; `None` if the list is empty.
     #[must_use]
     pub fn fingerprint(&self) -> Option<String> {
         let hashes = self
-            .0
+            .list
             .iter()
             .map(|(address, bits)| xxhash_rust::xxh3::xxh3_64(format!("{address}/{bits}").as_bytes()));
         hashes.reduce(u64::wrapping_add).map(|sum| format!("list {:08x}", sum as u32))
     }
 
-    /// Whether the list has no entry.
+    /// Whether no network is listed, so that no source is excluded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.list.is_empty()
+    }
+
+    /// Whether the operator has chosen: a list, or `any`.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        self.is_any || !self.is_empty()
+    }
+
+    /// The networks, each with its prefix length.
+    #[must_use]
+    pub fn list(&self) -> &[(IpAddr, u32)] {
+        &self.list
     }
 
     /// Whether any network contains the address. An IPv4-mapped address counts as IPv4.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        self.0.iter().any(|(network, prefix)| match (network, address.to_canonical()) {
+        self.position(address).is_some()
+    }
+
+    /// The index of the first network that contains the address.
+    #[must_use]
+    pub fn position(&self, address: IpAddr) -> Option<usize> {
+        self.list.iter().position(|(network, prefix)| match (network, address.to_canonical()) {
             (IpAddr::V4(network), IpAddr::V4(ip)) => {
                 *prefix <= (network.to_bits() ^ ip.to_bits()).leading_zeros()
             }
@@ -55,15 +77,20 @@ fn parse_network(text: &str) -> Option<(IpAddr, u32)> {
 
 impl SettingValue for Networks {
     fn parse(text: &str, _: Limits) -> Option<Self> {
+        if text.trim() == "any" {
+            return Some(Self { list: Vec::new(), is_any: true });
+        }
         let entries = text.split([',', ' ', '\t', '\r', '\n']).filter(|entry| !entry.is_empty());
-        let networks: Vec<_> = entries.map(parse_network).collect::<Option<_>>()?;
+        let list: Vec<_> = entries.map(parse_network).collect::<Option<_>>()?;
         // Separators alone, as from unset variables in "$A,$B", must not open the node to everyone.
-        (networks.is_empty() == text.is_empty() && networks.len() <= NETWORKS_MAX).then_some(Self(networks))
+        (list.is_empty() == text.is_empty() && list.len() <= Self::COUNT_MAX)
+            .then_some(Self { list, is_any: false })
     }
 
     fn allowed(_: Limits) -> String {
         format!(
-            "up to {NETWORKS_MAX} comma-separated addresses or CIDR networks such as 10.0.0.0/8, or empty"
+            "up to {} comma-separated addresses or CIDR networks such as 10.0.0.0/8, any, or empty",
+            Self::COUNT_MAX
         )
     }
 }
@@ -98,8 +125,16 @@ mod tests {
         }
         assert!(parse("").unwrap().is_empty());
         assert!(
-            parse(&"::1,".repeat(NETWORKS_MAX)).is_some()
-                && parse(&"::1,".repeat(NETWORKS_MAX + 1)).is_none()
+            parse(&"::1,".repeat(Networks::COUNT_MAX)).is_some()
+                && parse(&"::1,".repeat(Networks::COUNT_MAX + 1)).is_none()
         );
+    }
+
+    #[test]
+    fn any_stands_alone_and_lists_no_source() {
+        let any = parse("any").unwrap();
+        assert!(any.is_set() && any.is_empty() && !any.contains([10, 0, 0, 1].into()));
+        assert!(!parse("").unwrap().is_set());
+        assert_eq!([parse("any,10.0.0.1"), parse("::1,any")], [None, None]);
     }
 }
