@@ -35,16 +35,7 @@ pub fn warn(config: &Config, credentials: &Credentials, members: &[SocketAddr]) 
     if startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
     }
-    for line in [
-        startup::open_access_warning(config),
-        startup::open_memcached_warning(config),
-        config.durability_warning(),
-    ]
-    .into_iter()
-    .flatten()
-    {
-        notice(&line);
-    }
+    config.durability_warning().iter().for_each(|line| notice(line));
     credentials.warnings().iter().for_each(|line| notice(&format!("warning: {line}")));
     if let Some(line) = startup::unlisted(config, members) {
         notice(&line);

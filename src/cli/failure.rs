@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use violet::admin::AdminError;
 use violet::admin::profile::{FetchError, RawError, RenderError};
-use violet::config::ConfigError;
+use violet::config::{ConfigError, OpenPort};
 use violet::local_cluster::ClusterError;
 use violet::server::StartError;
 use violet::server::credentials::CredentialsError;
@@ -56,6 +56,8 @@ pub(crate) enum Failure {
     Home(PathBuf, #[source] HomeError),
     #[error("config: {reason}")]
     ConfigFile { reason: String },
+    #[error("{0}; in {1}, write allow-clients = \"ADDRESS,...\" or \"any\"")]
+    OpenPortInFile(#[source] OpenPort, PathBuf),
     #[error("{0}; the node would wait for this name")]
     Unresolved(String),
     #[error("{0}: the variable is not UTF-8")]

@@ -4,11 +4,13 @@ use super::failure::Failure;
 use super::notify::{Phase, Startup};
 use super::settings;
 use clap::ArgMatches;
+use std::path::PathBuf;
 use std::time::Duration;
 use violet::config::Config;
 use violet::node::Boot;
+use violet::server::Clock;
 use violet::server::credentials::Credentials;
-use violet::server::{Clock, startup};
+use violet::server::startup::{self, BootError};
 use violet_cli_support::text;
 
 /// The initial and the longest delay between lookups. The delay doubles with each retry.
@@ -25,13 +27,18 @@ pub fn try_boot(
     clock: Clock,
 ) -> Result<Booted, Failure> {
     let (Config { listen, advertise, .. }, unresolved) = settings::load(matches)?;
-    if let Some(why) = unresolved {
-        return Ok(Err(why));
-    }
-    (config.listen, config.advertise) = (listen, advertise);
-    match startup::boot(config, credentials, clock.now()) {
-        Err(error) if error.is_unresolved() => Ok(Err(error.to_string())),
-        booted => Ok(Ok(booted?)),
+    let booted = match unresolved {
+        // A refusal must not wait for DNS.
+        Some(why) => startup::check_access(config, credentials).map(|()| Err(why)),
+        None => {
+            (config.listen, config.advertise) = (listen, advertise);
+            startup::boot(config, credentials, clock.now()).map(Ok)
+        }
+    };
+    match (booted, matches.get_one::<PathBuf>("config")) {
+        (Err(error), _) if error.is_unresolved() => Ok(Err(error.to_string())),
+        (Err(BootError::OpenPort(port)), Some(file)) => Err(Failure::OpenPortInFile(port, file.clone())),
+        (booted, _) => Ok(booted?),
     }
 }
 

@@ -39,14 +39,14 @@ pub fn command() -> Command {
 }
 
 fn setting_flag(setting: &Setting) -> Arg {
-    let default = if setting.default.is_empty() { "none" } else { setting.default };
+    let default = Some(setting.described_default()).filter(|it| !it.is_empty()).unwrap_or("none");
     let help = format!(
         "{} [default: {default}; allowed: {}; env: {}]",
         setting.doc,
         setting.allowed(),
         setting.env()
     );
-    let summary = setting.summary().map(|summary| match setting.default {
+    let summary = setting.summary().map(|summary| match setting.described_default() {
         "" => summary.to_owned(),
         default => format!("{summary} [default: {default}]"),
     });

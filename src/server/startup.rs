@@ -2,7 +2,7 @@
 //!
 //! This file is the fail-fast validation of addresses, the seed list and the random seed.
 //!
-//! Invariant: a node on a non-loopback address never starts with the development key.
+//! Invariant: a node on a non-loopback address, or with a client credential, never starts with the development key.
 
 mod dry_run;
 pub(crate) mod heartbeat;
@@ -22,7 +22,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
-use violet_base::config::{AdminCommands, Config, Durability, ItemConflict, StrictConflict, Switch, Values};
+use violet_base::config::{Config, Durability, ItemConflict, OpenPort, StrictConflict, Values};
 use violet_base::ids::Site;
 use violet_base::peer::greeting::ClusterConfig;
 use violet_base::time::Instant;
@@ -32,6 +32,7 @@ use violet_core::node::Identity;
 use violet_core::node::disk::new_log;
 use violet_core::node::metadata::persisted_state::PersistedState;
 use violet_store::log::{Geometry, Space};
+use violet_wire::bulk::key;
 
 /// The log buffer's share of memory (one part in this many), and its bounds in bytes.
 const LOG_SHARE: usize = 16;
@@ -51,6 +52,17 @@ pub enum BootError {
     AdvertiseFamily { advertise: SocketAddr, listen: SocketAddr },
     #[error("listen: {0} is not loopback, so cluster-key-file is needed")]
     KeyRequired(SocketAddr),
+    #[error(
+        "{0} needs cluster-key-file, because the development key is public and permits everything; create a key with \
+         `violet keygen FILE`, and add --cluster-key-file=FILE on all members"
+    )]
+    CredentialNeedsKey(&'static str),
+    #[error(
+        "{0}: this is the development key, which is public and permits everything; create a key with `violet keygen FILE`"
+    )]
+    DevelopmentKey(&'static str),
+    #[error(transparent)]
+    OpenPort(#[from] OpenPort),
     #[error(
         "{setting}: {address} selects an ephemeral port, which only a standalone node can use; set a fixed port"
     )]
@@ -133,6 +145,7 @@ pub struct Unused {
 /// [`BootError`] when a file cannot be used, or the settings do not fit together.
 pub fn boot(config: &Config, credentials: &Credentials, now: Instant) -> Result<(Boot, Unused), BootError> {
     check_addresses(config)?;
+    check_access(config, credentials)?;
     check_storage(config)?;
     let cluster_config = cluster_config(config, credentials)?;
     let [client_keys, read_only_keys] =
@@ -242,16 +255,33 @@ fn random_seed() -> Result<u64, BootError> {
 
 fn check_addresses(config: &Config) -> Result<(), BootError> {
     let address = config.address();
-    if address.ip().is_unspecified() {
+    if address.ip().to_canonical().is_unspecified() {
         return Err(BootError::Unspecified(address));
     }
     if address.is_ipv4() != config.listen.is_ipv4() {
         return Err(BootError::AdvertiseFamily { advertise: address, listen: config.listen });
     }
-    if is_exposed(config) && config.cluster_key_file.is_none() {
-        return Err(BootError::KeyRequired(config.listen));
-    }
     Ok(())
+}
+
+/// Refuses a node that strangers could use, through an open port or through the development key.
+///
+/// # Errors
+/// [`BootError`], which names the setting to add.
+pub fn check_access(config: &Config, credentials: &Credentials) -> Result<(), BootError> {
+    let missing_key = match (config.exposed_address(), config.client_credential()) {
+        (Some(address), _) => Some(BootError::KeyRequired(address)),
+        (None, credential) => credential.map(BootError::CredentialNeedsKey),
+    };
+    let (own, accepted) = credentials.secrets.cluster_keys();
+    match missing_key {
+        Some(error) if has_development_key(config) => Err(error),
+        Some(_) if own == key::development() => Err(BootError::DevelopmentKey("cluster-key-file")),
+        Some(_) if accepted == Some(key::development()) => {
+            Err(BootError::DevelopmentKey("accepted-key-file"))
+        }
+        Some(_) | None => Ok(config.check_exposure()?),
+    }
 }
 
 /// Refuses port 0 if there are other seeds, because peers must know a member's address before it starts.
@@ -289,40 +319,6 @@ fn ephemeral_port_warning_for(port: u16, range: &str) -> Option<String> {
              program may bind it while this node is down"
         )
     })
-}
-
-/// A warning if any host that can reach a non-loopback address can abuse the node.
-#[must_use]
-pub fn open_access_warning(config: &Config) -> Option<String> {
-    let admits_anyone = config.allow_clients.is_empty() && config.client_key_file.is_none();
-    let risks = [
-        (config.admin_commands == AdminCommands::Open, "erase its data or stop it (set admin-commands=key)"),
-        (config.verify_source == Switch::Off, "use it for UDP amplification (set verify-source=on)"),
-    ];
-    let risks: Vec<_> = risks.into_iter().filter(|(applies, _)| *applies).map(|(_, risk)| risk).collect();
-    (admits_anyone && is_exposed(config) && !risks.is_empty()).then(|| {
-        format!(
-            "warning: this node is open on {}: any host that reaches it can {}; allow-clients or client-key-file \
-             also protects the keys",
-            config.listen,
-            risks.join(" and ")
-        )
-    })
-}
-
-/// A warning if any host that can reach the memcached port may use it.
-#[must_use]
-pub fn open_memcached_warning(config: &Config) -> Option<String> {
-    let admits_anyone = config.allow_clients.is_empty() && !config.authenticates_memcached();
-    let address = config.memcached.filter(|it| !it.ip().is_loopback() && admits_anyone)?;
-    Some(format!(
-        "warning: the memcached port is open on {address}: any host that reaches it can read and change all keys \
-         (set allow-clients or memcached-auth-file)"
-    ))
-}
-
-fn is_exposed(config: &Config) -> bool {
-    [config.listen, config.address()].iter().any(|address| !address.ip().is_loopback())
 }
 
 /// Reads and resolves the seed list. Without one, the result is this node alone.

@@ -12,6 +12,7 @@ use violet_client::wire::batch::split_reply_id;
 use violet_client::{AccessKey, Client, Error, Exchange, Format, Operation, Refusal, Request, RetryPolicy};
 
 const KEYS: [&str; 3] = ["the current client key", "the previous client key", "an unrelated client key"];
+const CLUSTER_KEY: &str = "the key of the cluster";
 
 struct Node {
     process: Process,
@@ -24,9 +25,10 @@ impl Node {
         let (directory, address) = (TempDir::new().unwrap(), free_address());
         fs::write(directory.path().join("current.key"), KEYS[0]).unwrap();
         fs::write(directory.path().join("previous.key"), KEYS[1]).unwrap();
+        fs::write(directory.path().join("cluster.key"), CLUSTER_KEY).unwrap();
         let log = fs::File::create(directory.path().join("log")).unwrap();
         let mut command = serve(address);
-        command.args(flags.split_whitespace());
+        command.arg("--cluster-key-file=cluster.key").args(flags.split_whitespace());
         command.current_dir(directory.path()).stdout(log.try_clone().unwrap()).stderr(log);
         let node = Self { process: Process::spawn(&mut command), address, directory };
         node.await_log("violet: ready");
@@ -54,7 +56,7 @@ impl Node {
     }
 
     fn operator(&self) -> Client {
-        self.client().with_cluster_key(&key::development())
+        self.client().with_cluster_key(&key::read(&self.directory.path().join("cluster.key")).unwrap())
     }
 
     fn count(&self, metric: &str) -> u64 {

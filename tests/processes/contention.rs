@@ -27,7 +27,7 @@ const ATTEMPTS_MAX: usize = 5;
 const PARALLEL: &str = "workers=4 inline-batch=0 batch-datagrams=1 job-batches=256 partitions-log2=6";
 const PATIENT: &str = "stale-after-ms=60000 patience-ms=60000 reply-window-ms=600000";
 /// Strict mode must stay exact through a failover, and a longer timeout would delay its start.
-const STRICT: &str = "consistency=strict suspect-after-ms=2400 fence-after-ms=2000";
+const STRICT: &str = "consistency=strict durability=buffered suspect-after-ms=2400 fence-after-ms=2000";
 const NO_FAILOVER: &str = "gossip=wan suspect-after-ms=60000 fence-after-ms=50000 hint-after-ms=60000";
 /// Any of these means that a key may have changed its coordinator.
 const FAILOVER_COUNTS: [&str; 4] = ["stood_aside", "fences", "writes_missed", "members_lost"];

@@ -21,6 +21,8 @@ const PROMISED_AFTER: Duration = Duration::from_millis(150);
 
 fn serve(data: &Path, address: SocketAddr) -> Command {
     let mut command = fixture::serve(address);
+    // These tests are about what reaches the disk after the reply.
+    command.arg("--durability=buffered");
     command.args(["--memory-mib", "64", "--data"]).arg(data).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }

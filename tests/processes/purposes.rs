@@ -29,7 +29,7 @@ fn install(directory: &Path, purpose: &str, listen: &str) -> String {
 fn each_purpose_passes_the_check_and_starts_in_its_mode() {
     for (purpose, mode) in [
         ("cache", ["available", "none", "evict"]),
-        ("sessions", ["available", "buffered", "refuse"]),
+        ("sessions", ["available", "sync", "refuse"]),
         ("records", ["strict", "sync", "refuse"]),
     ] {
         let (directory, address) = (tempfile::tempdir().expect("a directory"), free_address());
@@ -65,7 +65,8 @@ fn the_check_refuses_what_a_start_would() {
             directory.path().to_str().expect("text"),
         ),
         ("--memcached-tls=require", "memcached"),
-        ("--memcached=0.0.0.0:4410", "also the TCP port of listen"),
+        ("--memcached=0.0.0.0:11211", "violet.toml, write allow-clients = "),
+        ("--memcached=127.0.0.1:4410", "also the TCP port of listen"),
         ("--servers=/nonexistent", "servers: /nonexistent"),
         (&below_a_file, "not a directory"),
     ] {

@@ -55,7 +55,8 @@ impl Node {
 
     fn command(&self) -> Command {
         let mut command = serve(self.address);
-        command.args(["--memory-mib", "64", "--data"]);
+        // Most of these faults strike between a reply and its fsync. A flag overrides the variable.
+        command.env("VIOLET_DURABILITY", "buffered").args(["--memory-mib", "64", "--data"]);
         command.arg(&self.data).args(&self.options).envs(self.environment.iter().cloned());
         command.stdout(Stdio::null()).stderr(Stdio::piped());
         command

@@ -10,7 +10,7 @@ pub struct Setting {
     pub name: &'static str,
     /// Unit of the value.
     pub unit: &'static str,
-    /// Default, as text.
+    /// The value in [`Config::default`], as text. Help shows [`Self::described_default`].
     pub default: &'static str,
     /// The description in `--help` and the settings reference: one or two sentences.
     pub doc: &'static str,
@@ -27,6 +27,15 @@ impl Setting {
         SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| UnknownSetting {
             suggestion: nearest(name, SETTINGS.iter().map(|setting| setting.name)),
         })
+    }
+
+    /// The default as a user gets it, which may depend on other settings.
+    #[must_use]
+    pub fn described_default(&self) -> &'static str {
+        match self.name {
+            "durability" => "sync, or buffered with backups",
+            _ => self.default,
+        }
     }
 
     /// What is allowed, as text.
@@ -83,12 +92,12 @@ const COMMON: [(&str, &str); 18] = [
     ("admin", "Address for metrics and the status page"),
     ("admin-token-file", "Secret for that port"),
     ("admin-commands", "Who may wipe or stop the node: open|key|off"),
-    ("allow-clients", "Networks that may send requests"),
+    ("allow-clients", "Networks that may send requests, or any"),
     ("client-key-file", "Secret that clients must have"),
     ("verify-source", "Prevent UDP amplification: on|off"),
     ("data", "Data directory; without it, memory only"),
     ("consistency", "available|strict"),
-    ("durability", "buffered|sync"),
+    ("durability", "sync|buffered"),
     ("replicas", "Copies of each key"),
     ("site", "This node's failure domain"),
     ("memcached", "Address for memcached clients"),

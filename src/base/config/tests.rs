@@ -50,6 +50,26 @@ fn errors_name_the_source_and_the_allowed_range() {
 }
 
 #[test]
+fn a_data_directory_is_durable_unless_it_has_backups_or_the_user_chooses() {
+    use Durability::{Buffered, Sync};
+    for (file, expected) in [
+        ("", Buffered),
+        ("data = ''", Buffered),
+        ("data = 'd'", Sync),
+        ("data = 'd'\nconsistency = 'strict'", Sync),
+        ("data = 'd'\nflush-ms = 10\nwrite-rule = 'one'", Sync),
+        ("data = 'd'\ndurability = 'buffered'", Buffered),
+        ("data = 'd'\nbackups = 2", Buffered),
+        ("data = 'd'\nbackups = 2\ndurability = 'sync'", Sync),
+    ] {
+        assert_eq!(check(file, &[], &[]).expect(file).durability, expected, "{file}");
+    }
+    let image = [("VIOLET_DATA", "d")];
+    assert_eq!(check("", &image, &[]).unwrap().durability, Sync);
+    assert_eq!(check("", &image, &[("data", "")]).unwrap().durability, Buffered);
+}
+
+#[test]
 fn format_1_conflicts_with_no_setting() {
     for other in [("memcached", "127.0.0.1:1"), ("when-full", "evict")] {
         assert_eq!(check("format = 1", &[], &[other]).unwrap().format, RecordFormat::One);
@@ -158,8 +178,12 @@ fn settings_reference_is_current() {
         page += &format!("\n## {}\n\n", group[0].group().0);
         page += "| Setting | Default | Allowed | Description |\n|---|---|---|---|\n";
         for setting in group {
-            let Setting { name, default, doc, .. } = setting;
-            let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };
+            let Setting { name, doc, .. } = setting;
+            let default = match setting.described_default() {
+                "" => "none".to_owned(),
+                value if value == setting.default => format!("`{value}`"),
+                description => description.to_owned(),
+            };
             let allowed = setting.allowed().replace('|', ", ");
             page += &format!("| `{name}` | {default} | {allowed} | {doc} |\n");
         }

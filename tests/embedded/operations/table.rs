@@ -36,15 +36,15 @@ macro_rules! modes {
 modes! {
     one_node:             1, "",                                             lacks [];
     one_node_sync_disk:   1, "data=d durability=sync values=disk",  lacks [];
-    one_node_disk_values: 1, "data=d values=disk",                  lacks [];
-    one_node_strict:      1, "data=d consistency=strict",                    lacks [Siblings];
+    one_node_disk_values: 1, "data=d durability=buffered values=disk", lacks [];
+    one_node_strict:      1, "data=d consistency=strict durability=buffered", lacks [Siblings];
     format_1:             4, "format=1",                                     lacks [];
     default_cluster:      4, "",                                             lacks [];
     quorums_and_proxy:    4, "write-rule=quorum read-rule=quorum reply-mode=proxy", lacks [];
     cache:                2, "when-full=evict replicas=1",                   lacks [];
     sync:                 4, "data=d durability=sync",                       lacks [];
-    disk_values:          4, "data=d values=disk",                           lacks [];
-    strict:               4, "data=d consistency=strict",                    lacks [Siblings];
+    disk_values:          4, "data=d durability=buffered values=disk",       lacks [];
+    strict:               4, "data=d consistency=strict durability=buffered", lacks [Siblings];
     strict_sync_disk:     4, "data=d consistency=strict durability=sync values=disk", lacks [Siblings];
     backups:              4, "data=d backups=2 replicas=1",                  lacks [Siblings, LargeValues];
 }

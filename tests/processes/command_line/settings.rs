@@ -20,36 +20,48 @@ fn write(directory: &Path, name: &str, text: &str) -> String {
 }
 
 #[test]
-fn an_open_memcached_port_warns() {
-    let warns = |host: &str, flags: &[&str]| {
-        let (listen, port) = (free_address().to_string(), format!("{host}:{}", free_address().port()));
-        let (_, errors) =
-            start_and_stop(violet(&["serve", "--listen", &listen, "--memcached", &port]).args(flags));
-        errors.contains("warning: the memcached port is open")
-    };
-    assert!(warns("0.0.0.0", &[]));
-    assert!(!warns("127.0.0.1", &[]));
-    assert!(!warns("0.0.0.0", &["--allow-clients=127.0.0.1"]));
-    let users = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&users, "app:s3cret").unwrap();
-    assert!(!warns("0.0.0.0", &["--memcached-auth-file", users.path().to_str().unwrap()]));
+fn an_open_port_is_refused_with_the_flag_to_add() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let key = format!("--cluster-key-file={}", write(directory.path(), "key", "sixteen letters and more"));
+    let (address, other) = (free_address(), free_address().port());
+    let service = format!("--listen=0.0.0.0:{} --advertise={address}", address.port());
+    let memcached = format!("--listen={address} --memcached=0.0.0.0:{other}");
+    for (flags, credential) in
+        [(service, "--client-key-file=FILE"), (memcached, "--memcached-auth-file=FILE")]
+    {
+        let serve: Vec<&str> = ["serve", &key].into_iter().chain(flags.split(' ')).collect();
+        let line = refusal(&serve);
+        assert!(line.contains("add --allow-clients=ADDRESS") && line.contains(credential), "{line}");
+        assert_eq!(refusal(&[&serve[..], &["--check"]].concat()), line);
+        start_and_stop(violet(&serve).arg("--allow-clients=127.0.0.1"));
+        crate::fixture::pass(violet(&serve).args(["--allow-clients=any", "--check"]));
+    }
+    let unused = directory.path().join("cluster");
+    for flag in ["--host=192.0.2.1", "--set=memcached=0.0.0.0:11211"] {
+        let line = refusal(&["cluster", flag, "--dir", path_text(&unused)]);
+        assert!(line.contains("add --set allow-clients=ADDRESS") && !unused.exists(), "{line}");
+    }
 }
 
 #[test]
-fn an_open_node_warns_off_loopback() {
+fn a_credential_refuses_the_development_key() {
     let directory = tempfile::tempdir().expect("a directory");
-    let key = write(directory.path(), "key", "sixteen letters and more");
-    let warns = |host: &str, flags: &[&str]| {
-        let address = free_address();
-        let (listen, advertise) = (format!("{host}:{}", address.port()), address.to_string());
-        let mut command = violet(&["serve", "--listen", &listen, "--advertise", &advertise]);
-        let (_, errors) = start_and_stop(command.args(["--cluster-key-file", &key]).args(flags));
-        errors.contains(&format!("warning: this node is open on {listen}"))
-    };
-    assert!(warns("0.0.0.0", &[]));
-    assert!(!warns("127.0.0.1", &[]));
-    assert!(!warns("0.0.0.0", &["--admin-commands=key", "--verify-source=on"]));
-    assert!(!warns("0.0.0.0", &["--allow-clients=127.0.0.1"]));
+    let secret = write(directory.path(), "secret", "sixteen letters and more");
+    let public = write(directory.path(), "public", "development only, loopback only\n");
+    let locked = "--admin-commands=key";
+    for (flags, expected) in [
+        (&["--client-key-file", &secret][..], "client-key-file needs cluster-key-file"),
+        (&["--backup-key-file", &secret], "backup-key-file needs cluster-key-file"),
+        (&[locked, "--accepted-key-file", &secret], "admin-commands=key needs cluster-key-file"),
+        (&[locked, "--cluster-key-file", &public], "cluster-key-file: this is the development key"),
+        (
+            &[locked, "--cluster-key-file", &secret, "--accepted-key-file", &public],
+            "accepted-key-file: this is the development key",
+        ),
+    ] {
+        let line = refusal(&[&["serve", "--check"], flags].concat());
+        assert!(line.contains(expected), "{line}");
+    }
 }
 
 #[test]

@@ -90,6 +90,8 @@ impl Nodes {
         command.args(["--partitions-log2", "6", "--replicas", &self.replicas.to_string()]);
         command.args(self.settings.split_whitespace());
         if let Some(data) = &self.data {
+            // Snapshots and restores must fsync by themselves. A flag overrides the variable.
+            command.env("VIOLET_DURABILITY", "buffered");
             command.arg("--data").arg(data.path().join(address.port().to_string()));
         }
         command.stdout(Stdio::null()).stderr(Stdio::null());

@@ -25,7 +25,11 @@ fn fill_until(cluster: &Cluster, mut is_done: impl FnMut() -> bool) {
 fn a_healthy_cluster_names_its_mode() {
     for (count, flags, mode) in [
         (1, "", "1 of 1 members alive; mode: available, 3 replicas, memory only"),
-        (2, "--data=DATA --values=disk --replicas=2", "available, 2 replicas, buffered log, values on disk"),
+        (
+            2,
+            "--data=DATA --values=disk --replicas=2",
+            "available, 2 replicas, fsync before reply, values on disk",
+        ),
         (3, STRICT, "strict, 3 replicas, fsync before reply"),
         (4, BACKUPS, "strict, 1 master and 2 backups, buffered log"),
     ] {
@@ -113,7 +117,7 @@ fn a_replacement_that_cannot_refill_leaves_partitions_under_replicated_and_tells
 
 #[test]
 fn a_stalled_disk_is_named() {
-    let cluster = Cluster::healthy(3, "--data=DATA");
+    let cluster = Cluster::healthy(3, "--data=DATA --durability=buffered");
     cluster.set_fault("fsync1", true);
     cluster.client().put(b"key", b"value", 0).expect("stored");
     cluster.await_problem("impaired", &format!("{} (its disk is stalled", cluster.addresses[1]), "disk");
@@ -132,7 +136,7 @@ fn a_strict_minority_has_unavailable_partitions() {
 
 #[test]
 fn a_strict_cluster_that_crashed_without_fsyncs_needs_recover() {
-    let mut cluster = Cluster::healthy(3, "--data=DATA --consistency=strict");
+    let mut cluster = Cluster::healthy(3, "--data=DATA --consistency=strict --durability=buffered");
     cluster.client().put(b"key", b"value", 0).expect("stored");
     cluster.nodes.iter().flatten().for_each(|node| node.signal(rustix::process::Signal::STOP));
     cluster.nodes.fill_with(|| None);
@@ -178,8 +182,10 @@ fn a_member_with_another_client_key_is_named() {
     let mut cluster = Cluster::new(2, "");
     fs::write(cluster.file("key"), "0123456789abcdef0123456789abcdef").expect("a file");
     let key = cluster.file("key");
-    cluster.start(0, &[]);
-    cluster.start(1, &["--client-key-file", &key.to_string_lossy()]);
+    fs::write(cluster.file("peer"), "fedcba9876543210fedcba9876543210").expect("a file");
+    let peer = format!("--cluster-key-file={}", cluster.file("peer").display());
+    cluster.start(0, &[&peer]);
+    cluster.start(1, &[&peer, "--client-key-file", &key.to_string_lossy()]);
     let other = cluster.addresses.pop().expect("two members");
     cluster.await_problem("no-statistics", &other.to_string(), "client key");
 }

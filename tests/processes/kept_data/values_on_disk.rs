@@ -8,7 +8,7 @@ const ON_DISK: [&str; 4] = ["--values", "disk", "--memory-mib", "32"];
 
 fn serve_with(data: Option<&Path>, address: SocketAddr, settings: &[&str]) -> Command {
     let mut command = fixture::serve(address);
-    command.args(settings);
+    command.env("VIOLET_DURABILITY", "buffered").args(settings);
     command.args(data.iter().flat_map(|data| ["--data".as_ref(), data.as_os_str()]));
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command

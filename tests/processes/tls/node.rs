@@ -29,6 +29,7 @@ impl Setup {
         setup.install(&setup.authority.issue());
         setup.write("ca.pem", &setup.authority.pem());
         setup.write("users", "\u{feff}# Saved on Windows.\r\n\r\napp:s3cret\r\n");
+        setup.write("peer.key", "9f2c7be04a61d8355e0b17c3a94d6f82");
         setup.write("readers", "report:r3ad");
         setup.write("admin.token", ADMIN_TOKEN);
         setup.write("metrics.token", METRICS_TOKEN);
@@ -56,6 +57,8 @@ impl Setup {
         let mut command = serve((Ipv4Addr::LOCALHOST, self.service).into());
         command.arg(format!("--memcached=127.0.0.1:{}", self.memcached));
         command.arg(format!("--admin=127.0.0.1:{}", self.admin));
+        // A flag overrides the variable.
+        command.env("VIOLET_CLUSTER_KEY_FILE", "peer.key");
         command.args(flags.split_whitespace()).current_dir(&self.directory);
         command
     }
