@@ -20,22 +20,24 @@ mod settings;
 
 pub use error::{ClusterError, NodeDied, NotReady};
 
+use crate::persistence::data::has_log;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use readiness::{Count, Readiness};
 use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use violet_base::config::{Config, Protocol, Setting, StrictConflict};
+use violet_base::config::{Config, OpenPort, Protocol, Setting, StrictConflict};
 use violet_cli_support::aslr::SharedAddresses;
+use violet_cli_support::text::shown;
 use violet_client::Client;
 use violet_wire::Format;
 use violet_wire::bulk::key;
@@ -58,6 +60,10 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(3);
 const DATA_STOP_TIME_MAX: Duration = Duration::from_secs(12);
 /// How often the child processes are polled.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// Only the owner may read a key, because users of one machine often share a group.
+const KEY_MODE: u32 = 0o600;
+/// Tells a command that measures that it may wipe the nodes, because their data ends with it.
+const ENDING_CLUSTER: &str = "VIOLET_ENDING_CLUSTER";
 /// Lines shown of the log of a node that died.
 const LOG_LINES_SHOWN: usize = 20;
 
@@ -95,6 +101,7 @@ pub struct Plan {
 pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     let config = node_config(plan)?;
     let addresses = addresses(plan)?;
+    Config { listen: addresses[0], ..config.clone() }.check_exposure().map_err(OpenPort::with_set_flags)?;
     let host = settings::Host {
         cores: super::cores(),
         has_short_slices: crate::system::time_slice::is_adjustable(),
@@ -162,7 +169,7 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
 
 /// Prints lines from another thread, because this one watches for signals and stdout may be stalled.
 fn announce(lines: Vec<String>) -> JoinHandle<()> {
-    std::thread::spawn(move || lines.iter().for_each(|line| println!("violet: {line}")))
+    std::thread::spawn(move || lines.iter().for_each(|line| println!("violet: {}", shown(line))))
 }
 
 /// What a shell reports for a process that SIGINT has ended.
@@ -173,6 +180,11 @@ const NO_NODE_STATUS: u8 = 1;
 /// Settings that differ from node to node, or that the cluster writes itself.
 pub const OWN_SETTINGS: [&str; 6] = ["listen", "advertise", "servers", "cluster-key-file", "admin", "data"];
 
+/// The environment variables of [`OWN_SETTINGS`], which the nodes do not inherit. The container image sets `VIOLET_DATA`.
+fn own_variables() -> impl Iterator<Item = String> {
+    OWN_SETTINGS.iter().filter_map(|name| Setting::named(name).ok()).map(Setting::env)
+}
+
 /// Checks the nodes' settings before any of them is started.
 fn node_config(plan: &Plan) -> Result<Config, ClusterError> {
     for (name, _) in &plan.settings {
@@ -181,11 +193,13 @@ fn node_config(plan: &Plan) -> Result<Config, ClusterError> {
         }
         Setting::named(name).map_err(|source| ClusterError::UnknownSetting { name: name.clone(), source })?;
     }
-    let set = |name: &str| {
-        plan.settings.iter().rev().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+    let set = |name: &str| match name {
+        // Defaults depend on whether there is a data directory, but not on its path.
+        "data" => plan.keeps_data.then(|| "data".to_owned()),
+        _ => plan.settings.iter().rev().find(|(known, _)| known == name).map(|(_, value)| value.clone()),
     };
-    // Each node gets its own `--listen`, so a host name in the variable is never resolved.
-    let environment = |name: &str| std::env::var(name).ok().filter(|_| name != "VIOLET_LISTEN");
+    let environment =
+        |name: &str| std::env::var(name).ok().filter(|_| own_variables().all(|own| own != name));
     let config = Config::load(None, environment, set)?;
     config.check_consistency(plan.keeps_data)?;
     config.check_items()?;
@@ -207,7 +221,7 @@ fn addresses(plan: &Plan) -> Result<Vec<SocketAddr>, ClusterError> {
     if plan.nodes == 0 || NODES_MAX < plan.nodes {
         return Err(ClusterError::NodeCount(plan.nodes));
     }
-    if plan.host.is_unspecified() || plan.host.is_multicast() {
+    if plan.host.to_canonical().is_unspecified() || plan.host.is_multicast() {
         return Err(ClusterError::Host(plan.host));
     }
     if let Some(public) = &plan.public
@@ -259,6 +273,7 @@ impl Files {
         let lock = lock(&directory)?;
         let (servers, key) = (directory.join("servers.txt"), directory.join("cluster.key"));
         let data = plan.keeps_data.then(|| directory.join("data"));
+        data.iter().try_for_each(|data| check_node_count(data, plan.nodes))?;
         let clients = plan.public.as_ref().map(|_| directory.join("clients.txt"));
         let files = Self { servers, clients, key, data, directory, _lock: lock };
         let lines: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
@@ -294,7 +309,11 @@ impl Files {
         fs::create_dir_all(data).map_err(|error| cannot("create", data, error))?;
         let path = data.join("cluster.key");
         match fs::read(&path) {
-            Ok(key) => Ok(key),
+            Ok(key) => {
+                // Some file systems have no modes. The nodes then warn.
+                let _ = fs::set_permissions(&path, fs::Permissions::from_mode(KEY_MODE));
+                Ok(key)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => write_key(&path, &new).map(|()| new),
             Err(error) => Err(cannot("read", &path, error)),
         }
@@ -314,6 +333,9 @@ impl Files {
         let output = File::create(&log).map_err(|error| cannot("write", &log, error))?;
         let errors = output.try_clone().map_err(|error| cannot("write", &log, error))?;
         let mut command = Command::new(&plan.program);
+        for variable in own_variables() {
+            command.env_remove(variable);
+        }
         command.arg("serve").args(["--listen", &address.to_string()]);
         command.args([Path::new("--servers"), &self.servers, Path::new("--cluster-key-file"), &self.key]);
         command.args(["--exit-with-parent", &std::process::id().to_string()]);
@@ -321,7 +343,7 @@ impl Files {
             command.args(["--admin", &nth_address(Ipv4Addr::LOCALHOST.into(), port, index)?.to_string()]);
         }
         if let Some(data) = &self.data {
-            command.arg("--data").arg(data.join(format!("node-{index}")));
+            command.arg("--data").arg(node_directory(data, index));
         }
         for (name, value) in &plan.settings {
             let value = match value.parse::<SocketAddr>() {
@@ -360,6 +382,18 @@ fn lock(directory: &Path) -> Result<File, ClusterError> {
     }
 }
 
+/// Refuses to leave out nodes that have data, because their keys would be reported as missing.
+fn check_node_count(data: &Path, nodes: usize) -> Result<(), ClusterError> {
+    match (nodes..NODES_MAX).rfind(|index| has_log(&node_directory(data, *index))) {
+        Some(last) => Err(ClusterError::TooFewForData { data: data.to_owned(), nodes, stored: last + 1 }),
+        None => Ok(()),
+    }
+}
+
+fn node_directory(data: &Path, index: usize) -> PathBuf {
+    data.join(format!("node-{index}"))
+}
+
 fn random_bytes<const N: usize>() -> Result<[u8; N], ClusterError> {
     let mut bytes = [0; N];
     SysRng.try_fill_bytes(&mut bytes).map_err(ClusterError::Random)?;
@@ -370,12 +404,13 @@ fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ClusterError> {
     fs::write(path, bytes).map_err(|error| cannot("write", path, error))
 }
 
-/// Writes a key file that is not world-readable.
+/// Writes a key that no other user can read at any time. The file is new, because they may have an earlier one open.
 fn write_key(path: &Path, bytes: &[u8]) -> Result<(), ClusterError> {
-    write_file(path, &[])?;
-    // Some file systems have no modes. The nodes then warn.
-    let _ = fs::set_permissions(path, fs::Permissions::from_mode(0o640));
-    write_file(path, bytes)
+    // If the file stays, creating it reports that.
+    let _ = fs::remove_file(path);
+    let file = File::options().write(true).create_new(true).mode(KEY_MODE).open(path);
+    let written = file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
+    written.map_err(|error| cannot("write", path, error))
 }
 
 fn cannot(action: &'static str, path: &Path, source: io::Error) -> ClusterError {
@@ -409,7 +444,8 @@ impl NodeProcess {
 
     /// Shows the end of its log.
     fn show_log(&self) {
-        notice!("violet: last lines of {}:\n{}", self.log.display(), last_lines(&self.log, LOG_LINES_SHOWN));
+        let path = shown(&self.log.to_string_lossy());
+        notice!("violet: last lines of {path}:\n{}", last_lines(&self.log, LOG_LINES_SHOWN));
     }
 }
 
@@ -417,7 +453,7 @@ fn last_lines(path: &Path, count: usize) -> String {
     let Ok(file) = File::open(path) else { return String::new() };
     let mut lines = VecDeque::with_capacity(count + 1);
     for line in BufReader::new(file).lines().map_while(Result::ok) {
-        lines.push_back(format!("  {}\n", violet_cli_support::text::shown(&line)));
+        lines.push_back(format!("  {}\n", shown(&line)));
         if count < lines.len() {
             lines.pop_front();
         }
@@ -492,8 +528,8 @@ impl Cluster {
         let mut command = Command::new(&plan.command[0])
             .args(&plan.command[1..])
             .env("VIOLET_SERVERS", &files.servers)
-            // A command that measures may wipe nodes whose data ends with it.
-            .envs((!plan.keeps_data).then_some(("VIOLET_ENDING_CLUSTER", &files.servers)))
+            .env_remove(ENDING_CLUSTER)
+            .envs((!plan.keeps_data).then_some((ENDING_CLUSTER, &files.servers)))
             .spawn()
             .map_err(|error| cannot("start", Path::new(&plan.command[0]), error))?;
         let status = self.watch(interrupted, |_| command.try_wait().ok().flatten());

@@ -5,6 +5,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -120,6 +121,31 @@ fn a_measurement_does_not_wipe_data_that_outlives_it() {
 }
 
 #[test]
+fn nodes_inherit_no_data_directory_and_its_path_is_shown_escaped() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let stored = directory.path().join("stored");
+    let mut command = fixture::cluster(1, ports::free(1), &directory.path().join("a\x1b[2Jb"));
+    let output = command.env("VIOLET_DATA", &stored).args(["--", "true"]).output().expect("the binary runs");
+    assert!(output.status.success() && !stored.exists() && !output.stdout.contains(&0x1b), "{output:?}");
+}
+
+#[test]
+fn only_their_owner_can_read_the_keys_and_strict_data_is_durable() {
+    let (directory, port) = (tempfile::tempdir().expect("a directory"), ports::free(1));
+    for _ in 0..2 {
+        let flags = ["--data", "--set=consistency=strict", "--", "true"];
+        let output =
+            fixture::cluster(1, port, directory.path()).args(flags).output().expect("the binary runs");
+        let warns = String::from_utf8_lossy(&output.stderr).contains("durability=buffered");
+        assert!(output.status.success() && !warns, "{output:?}");
+        for key in ["cluster.key", "data/cluster.key"].map(|name| directory.path().join(name)) {
+            assert_eq!(key.metadata().expect("the file").permissions().mode() & 0o777, 0o600);
+            std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o640)).expect("the file");
+        }
+    }
+}
+
+#[test]
 fn a_cluster_without_nodes_ends_by_itself() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut cluster = Standing::start(&mut violet(directory.path()));
@@ -151,12 +177,6 @@ fn data_outlives_nodes_that_are_killed_all_at_once() {
     let mut cluster = Standing::start(&mut violet(NODES + 1, &["--data"]));
     let mut writer = client();
     (0..200_u32).for_each(|number| writer.put(&number.to_le_bytes(), b"value", 0).expect("stored"));
-    for node in port..=port + NODES {
-        fixture::wait_until("the log to be fsynced", || {
-            let stats = writer.stats((Ipv4Addr::LOCALHOST, node).into());
-            stats.is_ok_and(|stats| stats.contains("\"unsafe_bytes\":0"))
-        });
-    }
     for process in processes(directory.path()) {
         kill_process(process, Signal::KILL).expect("it runs");
     }
@@ -166,9 +186,11 @@ fn data_outlives_nodes_that_are_killed_all_at_once() {
     let memory_only = Standing::start(&mut violet(NODES, &[]));
     assert_eq!(found(), 0);
     memory_only.stop();
-    let one_fewer = Standing::start(&mut violet(NODES, &["--data"]));
-    assert_eq!(found(), 200);
-    one_fewer.stop();
+    let one_fewer = fixture::refusal_of(&mut violet(NODES, &["--data"]));
+    assert!(
+        one_fewer.contains("has the data of 4 nodes, so 3 would miss keys; pass --nodes 4"),
+        "{one_fewer}"
+    );
     let _all = Standing::start(&mut violet(NODES + 1, &["--data"]));
     assert_eq!(found(), 200);
 }
@@ -181,8 +203,6 @@ fn a_directory_is_for_one_cluster_at_a_time() {
         ["servers.txt", "cluster.key", "pids.txt"]
             .map(|name| std::fs::read(directory.path().join(name)).expect("the file"))
     };
-    let key = std::fs::metadata(directory.path().join("cluster.key")).expect("the file");
-    assert_eq!(std::os::unix::fs::MetadataExt::mode(&key) & 0o007, 0);
     let before = files();
     let (status, text) = cluster(directory.path(), &["true"]);
     assert_eq!(status, Some(2), "{text}");
@@ -339,7 +359,17 @@ fn conflicts_with_strict_mode_are_refused_before_any_node_starts() {
 fn a_strict_cluster_that_needs_recover_runs_its_command() {
     let directory = tempfile::tempdir().expect("a directory");
     let run = |script: &str| {
-        let flags = ["--data", "--set", "consistency=strict", "--", "sh", "-c", script];
+        let flags = [
+            "--data",
+            "--set",
+            "consistency=strict",
+            "--set",
+            "durability=buffered",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ];
         violet(directory.path()).args(flags).output().expect("the binary runs")
     };
     run(&format!("kill -9 $(cat '{}')", directory.path().join("pids.txt").display()));

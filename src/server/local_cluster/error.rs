@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
-use violet_base::config::{ConfigError, ItemConflict, StrictConflict, UnknownSetting};
+use violet_base::config::{ConfigError, ItemConflict, OpenPort, StrictConflict, UnknownSetting};
 
 /// Why a local cluster or its command could not start.
 #[derive(Debug, thiserror::Error)]
@@ -19,12 +19,19 @@ pub enum ClusterError {
     Strict(#[from] StrictConflict),
     #[error(transparent)]
     Items(#[from] ItemConflict),
+    #[error(transparent)]
+    OpenPort(#[from] OpenPort),
     #[error("--set {name}: the cluster sets this for each node{}", if .name == "data" { "; use --data" } else { "" })]
     ReservedSetting { name: String },
     #[error("--set {name}: {source}")]
     UnknownSetting { name: String, source: UnknownSetting },
     #[error("--nodes: {0} is not allowed; allowed: 1 to {NODES_MAX}")]
     NodeCount(usize),
+    #[error(
+        "--nodes: {data} has the data of {stored} nodes, so {nodes} would miss keys; pass --nodes {stored}, or choose another \
+         --dir. To shrink the cluster, run `violet-client leave` for its last nodes, then remove their directories"
+    )]
+    TooFewForData { data: PathBuf, nodes: usize, stored: usize },
     #[error("--host: {0} is not reachable by other hosts; use a specific address")]
     Host(IpAddr),
     #[error("--public: '{0}' is not allowed; allowed: a name or an address")]

@@ -30,13 +30,15 @@ impl Host {
     }
 }
 
-/// Whether the nodes start without ASLR. That needs a crowded host, and nodes that no other machine can reach.
+/// Whether the nodes start without ASLR. That needs a crowded host, and nodes that no other machine can reach and that guard
+/// neither stored data nor a secret.
 pub(super) fn may_share_addresses(plan: &Plan, config: &Config, host: Host) -> bool {
-    // `--admin-port` is on loopback, and overrides the variable.
-    let admin = config.admin.filter(|_| plan.admin_port.is_none());
-    let is_local =
-        plan.host.is_loopback() && admin.iter().chain(&config.memcached).all(|it| it.ip().is_loopback());
-    host.is_crowded_by(plan) && is_local && plan.public.is_none() && !plan.keeps_aslr
+    let is_local = plan.host.is_loopback() && config.memcached.is_none_or(|it| it.ip().is_loopback());
+    let has_credential = config.client_credential().is_some()
+        || config.admin_token_file.is_some()
+        || config.tls_key_file.is_some();
+    let is_throwaway = is_local && plan.public.is_none() && !plan.keeps_data && !has_credential;
+    host.is_crowded_by(plan) && is_throwaway && !plan.keeps_aslr
 }
 
 /// The last `--set` of a name wins, then its environment variable, then the cluster's default.
@@ -122,26 +124,24 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_shared_only_by_a_crowd_that_no_other_machine_reaches() {
-        let shares = |plan: &Plan, admin: Option<&str>| {
-            let config = super::super::node_config(plan).expect("valid");
-            may_share_addresses(plan, &Config { admin: admin.map(|it| it.parse().unwrap()), ..config }, HOST)
-        };
-        let crowd = plan(17, "memcached=127.0.0.1:11211");
-        assert!(
-            shares(&crowd, None)
-                && shares(&crowd, Some("[::1]:9410"))
-                && !shares(&crowd, Some("0.0.0.0:9410"))
-        );
-        assert!(shares(&Plan { admin_port: Some(9410), ..crowd.clone() }, Some("0.0.0.0:9410")));
+    fn addresses_are_shared_only_by_a_local_crowd_without_data_or_secrets() {
+        let shares =
+            |plan: &Plan| may_share_addresses(plan, &super::super::node_config(plan).expect("valid"), HOST);
+        let crowd = Plan { admin_port: Some(9410), ..plan(17, "memcached=127.0.0.1:11211") };
+        assert!(shares(&crowd));
         for plan in [
             plan(16, ""),
             plan(17, "--keep-aslr"),
+            plan(17, "--data"),
+            plan(17, "client-key-file=key"),
+            plan(17, "admin-commands=key"),
+            plan(17, "admin-token-file=token"),
+            plan(17, "tls-key-file=key"),
             plan(17, "memcached=0.0.0.0:11211"),
             Plan { public: Some("example.org".into()), ..crowd.clone() },
             Plan { host: [10, 0, 0, 1].into(), ..crowd },
         ] {
-            assert!(!shares(&plan, None), "{plan:?}");
+            assert!(!shares(&plan), "{plan:?}");
         }
     }
 }
