@@ -153,6 +153,31 @@ fn a_service_manager_hears_why_a_node_is_not_ready() {
 }
 
 #[test]
+fn a_wait_for_names_does_not_extend_the_start_timeout() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [own, other] = [(); 2].map(|()| free_address().to_string());
+    let serve = |address: &str, servers: &str| {
+        let mut command =
+            violet(&["serve", "--listen", address, "--servers", servers, "--bootstrap-expect=2"]);
+        command.arg("--data").arg(directory.path().join(address)).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+    };
+    let both = format!("{own},{other}");
+    let mut nodes = [&own, &other].map(|address| Process::spawn(&mut serve(address, &both)));
+    let client = Path::new(env!("CARGO_BIN_EXE_violet")).with_file_name("violet-client");
+    crate::fixture::pass(Command::new(client).args(["--servers", &both, "health", "--wait=60"]));
+    nodes.iter_mut().for_each(Process::stop);
+
+    let socket = directory.path().join("notify");
+    let manager = UnixDatagram::bind(&socket).expect("a socket");
+    // The resolver refuses a label of over 63 bytes without asking a server.
+    let unresolvable = format!("{own},{}.invalid:1", "x".repeat(64));
+    let _node = Process::spawn(serve(&own, &unresolvable).env("NOTIFY_SOCKET", socket));
+    let status = messages(&manager).take(60).find(|it| it.contains("DNS")).expect("it names the cause");
+    assert_eq!(status, "STATUS=Waiting for DNS: no other seed's name resolves");
+}
+
+#[test]
 fn locked_settings_differ_only_in_access_control() {
     let [open, mut locked] = [&["config"][..], &["config", "--locked"]]
         .map(|arguments| printed(arguments).parse::<toml::Table>().expect("TOML"));
