@@ -1,6 +1,6 @@
 # The manual is docs/kubernetes.md in Violet's source tree.
 
-# Number of nodes. Run `violet-client leave` on the highest ordinals BEFORE you lower it.
+# Number of nodes. To lower it, first run `violet-client leave` on the highest ordinals.
 replicaCount: 3
 
 image:
@@ -35,6 +35,7 @@ resources:
 # Kubernetes does not allow changing these after installation.
 persistence:
   # If false, the nodes have no volume and no log, as suits a cache. A restarted pod refills from the other replicas.
+  # If true, writes are fsynced before they are acknowledged, unless you set settings.durability or settings.backups.
   enabled: true
   # Allow about three times the memory limit, plus the writes of reply-window-ms.
   size: 2Gi
@@ -59,8 +60,11 @@ security:
   # Tools that render with `helm template`, such as Argo CD, need existingSecret: they would generate new keys each time.
   existingSecret: ""
   # A Secret with the entry client.key. If set, every client request must be authenticated with it.
+  # If this and allowClients are empty, `helm install` generates a key in the Secret NAME-client-key. Upgrades keep that
+  # key until you delete its Secret or name another one. `helm template` needs one of the two values.
   clientKeySecret: ""
-  # Addresses or CIDR networks that may send requests. Empty allows all. Include the pod network, for top, leave and backups.
+  # Addresses or CIDR networks that may send requests. Include the pod network, for top, leave and backups.
+  # [any] admits everyone, and verifies no source. If empty, every client with the key is admitted.
   allowClients: []
   # Secrets to mount at /etc/violet/secrets/NAME, for settings such as tls-cert-file and memcached-auth-file.
   extraSecrets: []
@@ -88,13 +92,12 @@ service:
   loadBalancerSourceRanges: []
 
 # A TCP port for memcached clients, on the pods and on the Service.
-# Set security.clientKeySecret together with a login or required client certificates: either alone leaves a port open.
-# security.allowClients applies.
+# It needs security.allowClients, a login or required client certificates; with a client key, one of the last two.
 memcached:
   enabled: false
   port: 11211
   # Allow flush_all, which Django's cache.clear() sends. That needs admin-commands=open, which also lets every admitted native
-  # client stop a node, so security.clientKeySecret or networkPolicy must guard the native port.
+  # client stop a node, so a client key or networkPolicy must guard the native port.
   allowFlush: false
 
 # Admits only this release's own pods and the peers listed here, such as {podSelector: {matchLabels: {app: shop}}}.
@@ -210,7 +213,7 @@ wideArea:
   # A directory that exists on each host and belongs to runAsUser. If empty, each new pod refills from the other replicas.
   hostPath: ""
 
-# A Job that `helm test` runs. Its address must be in security.allowClients.
+# A Job that `helm test` runs. It cannot use a client key, so its address must be in security.allowClients.
 testClient:
   enabled: false
   # Arguments of violet-testclient. The chart adds the servers and --json.

@@ -9,6 +9,7 @@ from .manifests import objects
 from .release import Context, Release
 
 GLOBAL = "--set=global.environment=test"
+ALIASES = ("cache", "store")
 
 
 def check(context: Context) -> None:
@@ -20,10 +21,11 @@ def check(context: Context) -> None:
     release.helm("upgrade", "shop", str(parent), GLOBAL, "--set=violet.enabled=true,violet.nodeSelector.absent=label")
     config = release.kubectl("get", "configmap", "shop-violet", "-o", "jsonpath={.data}")
     expect('peer-encryption = \\"require' in config, "an upgrade that enables it founds an encrypted cluster")
+    expect(bool(release.secret("shop-violet-client-key")), "that cluster gets a client key")
     release.helm("uninstall", "shop")
 
-    enabled = "--set=cache.enabled=true,store.enabled=true"
-    render = ("helm", "template", "two", _parent("aliases", "cache", "store"), "-n", release.namespace, enabled)
+    enabled = "--set=" + ",".join(f"{one}.enabled=true,{one}.security.allowClients={{any}}" for one in ALIASES)
+    render = ("helm", "template", "two", _parent("aliases", *ALIASES), "-n", release.namespace, enabled)
     expect("its own nameOverride" in attempt(*render).stderr, "two aliases with one name are refused")
     found = objects(run(*render, "--set=cache.nameOverride=cache,store.nameOverride=store"))
     selectors = {one["metadata"]["name"]: one["spec"]["selector"] for one in found if one["kind"] == "Service"}

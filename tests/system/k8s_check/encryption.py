@@ -6,7 +6,7 @@ import ssl
 
 from .commands import CHART, SCRATCH, attempt, run
 from .probes import http_get
-from .release import NO_PODS, Context, Release
+from .release import NO_PODS, POD_NETWORK, Context, Release
 
 NODES = 3
 OWN_KEYS = "--set=security.existingSecret=keys"
@@ -54,7 +54,7 @@ def defaults(context: Context) -> None:
     release.uninstall()
 
     for option, mode in {"": "require", OWN_KEYS: "", f"{OWN_KEYS},settings.peer-encryption=send": "send"}.items():
-        found = _mode(run("helm", "template", "violet", CHART, *option.split()))
+        found = _mode(run("helm", "template", "violet", CHART, POD_NETWORK, *option.split()))
         context.report.expect(found == mode, f"helm template {option}: peer-encryption is {found or 'omitted'}")
 
 

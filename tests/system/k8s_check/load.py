@@ -17,9 +17,9 @@ COLD_KEYS = 50_000
 class Load:
     """A running workload. The cold keys are stored when the constructor returns."""
 
-    def __init__(self, client: Namespace, server: str, logs: Path) -> None:
+    def __init__(self, client: Namespace, server: str, key_file: Path | None, logs: Path) -> None:
         self._log = logs / "workload.log"
-        command = [*client.enter, sys.executable, "-B", workload.__file__, server, str(COLD_KEYS)]
+        command = [*client.enter, sys.executable, "-B", workload.__file__, server, str(COLD_KEYS), str(key_file or "")]
         with self._log.open("a") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
         if self._process.stdout is None or not self._process.stdout.readline():

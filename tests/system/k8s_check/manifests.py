@@ -7,7 +7,7 @@ import subprocess
 from . import control_plane
 from .api import Json
 from .commands import CHART, attempt, run
-from .release import Context
+from .release import POD_NETWORK, Context
 
 NAMESPACE = "manifests"
 WIDE_AREA = ("--values", str(CHART / "values-wide-area.yaml"))
@@ -18,6 +18,8 @@ VARIANTS = {
     "default values": "",
     "ServiceMonitor": "--set=serviceMonitor.enabled=true,serviceMonitor.labels.release=prometheus",
     "own Secrets": "--set=security.existingSecret=keys,security.clientKeySecret=client",
+    "any client": "--set=security.allowClients={any}",
+    "the widest and the narrowest network": "--set=security.allowClients={0.0.0.0/0,255.255.255.255/32}",
     "LoadBalancer": "--set=service.type=LoadBalancer,service.loadBalancerSourceRanges={10.0.0.0/8}",
     "placement": "--set=spread.zones=Required,spread.hosts=Required,nodeSelector.a=b,tolerations[0].key=c",
     "no spreading": "--set=spread.zones=Disabled,spread.hosts=Disabled,preStopSeconds=0",
@@ -76,7 +78,11 @@ BAD_VALUES = {
     "bootstrapExpect=4": "only 3 nodes",
     "security.allowClients={example}": "allowClients",
     "terminationGracePeriodSeconds=10": "final fsync",
-    "testClient.enabled=true": "security.allowClients",
+    "security.allowClients={256.0.0.1}": "allowClients",
+    "security.allowClients={10.0.0.0/33}": "allowClients",
+    "security.allowClients={any,10.0.0.0/8}": "must be the only entry",
+    "testClient.enabled=true,security.allowClients={any}": "cannot pass verify-source",
+    "testClient.enabled=true,security.clientKeySecret=client": "unset security.clientKeySecret",
     "wideArea.enabled=true": "wideArea.hosts is empty",
     "ports.admin=4410": "ports.admin must differ",
     "settings.memory-mib=505": "raise the limit to 547Mi",
@@ -128,7 +134,7 @@ def check(context: Context) -> None:
     unclear = [
         value
         for value, message in BAD_VALUES.items()
-        if message not in attempt("helm", "template", CHART, "--set", value).stderr
+        if message not in attempt("helm", "template", CHART, POD_NETWORK, "--set", value).stderr
     ]
     expect(
         not unclear,
@@ -172,7 +178,7 @@ def _check_network_policy(context: Context) -> None:
 
 
 def _render(namespace: str, *options: str) -> str:
-    return run("helm", "template", "violet", CHART, "--namespace", namespace, *options)
+    return run("helm", "template", "violet", CHART, "--namespace", namespace, POD_NETWORK, *options)
 
 
 def _submit(manifests: str) -> subprocess.CompletedProcess[str]:

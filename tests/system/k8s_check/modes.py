@@ -8,7 +8,7 @@ from pathlib import Path
 from . import volumes
 from .commands import CHART, SCRATCH, attempt, output, run
 from .container import IMAGE
-from .release import Context, Release
+from .release import ANYONE, Context, Release
 
 KEEP = 2
 LOCKED = (
@@ -22,7 +22,7 @@ MODES = {
     "diskless cache": (3, "settings.when-full=evict,persistence.enabled=false"),
     "backups": (4, "settings.replicas=1,settings.backups=2,settings.durability=sync"),
     "cache": (3, "settings.when-full=evict"),
-    "strict": (3, "settings.consistency=strict,settings.durability=sync"),
+    "strict": (3, "settings.consistency=strict"),
     "default": (3, "settings.consistency=available"),
 }
 KEYS_PER_MODE = 40
@@ -37,22 +37,20 @@ def check(context: Context) -> None:
     release, expect = Release(context, "modes"), context.report.expect
     CLIENT_KEY.write_text(secrets.token_hex(32))
     release.kubectl("create", "secret", "generic", "client", f"--from-file={CLIENT_KEY}")
-    storage = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    claim = {"metadata": {"name": "backups"}, "spec": storage}
-    context.api.send("POST", f"/api/v1/namespaces/{release.namespace}/persistentvolumeclaims", claim)
+    create_claim(release)
     keys: list[str] = []
     taken: list[str] = []
     for mode, (nodes, values) in MODES.items():
         release.install(nodes, *LOCKED, f"--set=replicaCount={nodes},{values}")
         if taken:
-            expect(_restore(release, taken[-1]) and _has(release, keys), f"{mode}: restored {taken[-1]}")
+            expect(restore(release, taken[-1]) and _has(release, keys), f"{mode}: restored {taken[-1]}")
         for number in range(KEYS_PER_MODE):
             keys.append(f"{mode}-{number}")
             output(release.client(*AS_CLIENT, "put", keys[-1], "value"))
         _restart_one(release, mode, keys)
 
-        succeeded = _back_up(release, "backup")
-        found = _backups(release)
+        succeeded = back_up(release, "backup")
+        found = backups(release)
         taken.append(found[-1].name)
         expect(succeeded and [one.name for one in found] == taken[-KEEP:], f"{mode}: the claim holds {taken[-KEEP:]}")
         if mode != "backups":
@@ -69,12 +67,21 @@ def flush(context: Context) -> None:
     release = Release(context, "flush")
     cache = "--set=replicaCount=1,persistence.enabled=false,settings.when-full=evict,memcached.enabled=true"
     for allowed in (False, True):
-        release.install(1, cache, f"--set=networkPolicy.enabled=true,memcached.allowFlush={json.dumps(allowed)}")
+        release.install(
+            1, cache, ANYONE, f"--set=networkPolicy.enabled=true,memcached.allowFlush={json.dumps(allowed)}"
+        )
         with socket.create_connection((release.pods()[0].address, 11211), timeout=10) as connection:
             connection.sendall(b"flush_all\r\n")
             reply = connection.makefile().readline().strip()
         context.report.expect((reply == "OK") == allowed, f"allowFlush={allowed}: {reply}")
         release.uninstall()
+
+
+def create_claim(release: Release) -> None:
+    """Creates the claim `backups`."""
+    storage = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = {"metadata": {"name": "backups"}, "spec": storage}
+    release.context.api.send("POST", f"/api/v1/namespaces/{release.namespace}/persistentvolumeclaims", claim)
 
 
 def _has(release: Release, keys: list[str]) -> bool:
@@ -95,22 +102,24 @@ def _restart_one(release: Release, mode: str, keys: list[str]) -> None:
 
 def _check_last_backup(release: Release, keys: list[str]) -> None:
     """Reads the newest snapshot, and shows that a Job with a wrong key fails and deletes nothing."""
-    expect, before = release.context.report.expect, _backups(release)
+    expect, before = release.context.report.expect, backups(release)
     dump = run(IMAGE / "usr/bin/violet-client", "dump", "--keys", "--snapshot", before[-1])
     expect({json.loads(line)["key"] for line in dump.splitlines()} == set(keys), "the last snapshot has all keys")
     wrong = json.dumps({"stringData": {"backup.key": secrets.token_hex(32)}})
     release.kubectl("patch", "secret", "violet", "--patch", wrong)
-    expect(not _back_up(release, "wrong-key") and _backups(release) == before, "a failed snapshot fails the Job")
+    expect(not back_up(release, "wrong-key") and backups(release) == before, "a failed snapshot fails the Job")
     restore = ("--reuse-values", "--dry-run=server", "--set=backup.restore=violet/any")
     error = attempt("helm", "--namespace", release.namespace, "upgrade", "violet", CHART, *restore).stderr
     expect("only for helm template" in error, "backup.restore cannot become part of the release")
 
 
-def _backups(release: Release) -> list[Path]:
+def backups(release: Release) -> list[Path]:
+    """Returns the backups in the claim, oldest first."""
     return sorted((volumes.claim_path(release.context.api, release.namespace, "backups") / "violet").iterdir())
 
 
-def _back_up(release: Release, name: str) -> bool:
+def back_up(release: Release, name: str) -> bool:
+    """Runs the CronJob once, and returns whether it succeeded."""
     job = json.loads(
         release.kubectl("create", "job", name, "--from=cronjob/violet-backup", "--dry-run=client", "-ojson")
     )
@@ -118,7 +127,7 @@ def _back_up(release: Release, name: str) -> bool:
     return _run_job(release, name, json.dumps(job))
 
 
-def _restore(release: Release, backup: str) -> bool:
+def restore(release: Release, backup: str) -> bool:
     """Follows "Back up and restore" in docs/kubernetes.md."""
     options = ("-f", "-", f"--set=backup.restore=violet/{backup}", "--show-only=templates/restore-job.yaml")
     values = release.helm("get", "values", "violet", "-o", "yaml")

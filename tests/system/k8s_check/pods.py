@@ -74,6 +74,7 @@ class Pod:
         self.is_ready = False
         self.crash: str | None = None
         self._runner = runner
+        self._started_at = ""
         self._path = f"/api/v1/namespaces/{self.namespace}/pods/{self.name}"
 
     def run(self) -> None:
@@ -147,10 +148,14 @@ class Pod:
 
     def _report(self, phase: str) -> None:
         now = datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
+        self._started_at = self._started_at or now
+        state = {"running": {"startedAt": self._started_at} if self.is_running else None}
+        container = {"name": self.container.spec["name"], "ready": self.is_ready, "state": state}
         status = {
             "phase": phase,
             "podIP": self.address,
             "podIPs": [{"ip": self.address}],
             "conditions": [{"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": now}],
+            "containerStatuses": [container],
         }
         self._runner.api.send("PATCH", f"{self._path}/status", {"status": status})

@@ -5,10 +5,11 @@ import dataclasses
 import json
 import subprocess
 from collections.abc import Callable
+from pathlib import Path
 
 from . import control_plane
 from .api import Api, Json
-from .commands import CHART, CheckError, attempt, output, run, wait_until
+from .commands import CHART, SCRATCH, CheckError, attempt, output, run, wait_until
 from .container import IMAGE
 from .load import Load
 from .metrics import Metrics
@@ -18,6 +19,10 @@ from .report import Report
 
 #: No node matches, so a release gets its objects but runs no pod.
 NO_PODS = "--set=nodeSelector.absent=label"
+#: Admits the pods and the client, in place of the generated client key.
+POD_NETWORK = "--set=security.allowClients={10.244.0.0/16}"
+ANYONE = "--set=security.allowClients={any}"
+GENERATED_KEY = "violet-client-key"
 
 
 @dataclasses.dataclass
@@ -48,6 +53,12 @@ class Release:
         """Changes values, and keeps the others."""
         self.helm("upgrade", "violet", str(CHART), "--reuse-values", *options)
 
+    def refusal(self, verb: str, *options: str) -> str:
+        """Returns the error of an installation or an upgrade, or an empty string if it was carried out."""
+        reuse = ["--reuse-values"] * (verb == "upgrade")
+        result = attempt("helm", "--namespace", self.namespace, verb, "violet", CHART, *reuse, *options)
+        return result.stderr.strip().partition("\n")[0] if result.returncode else ""
+
     def uninstall(self, keeps: str = "") -> None:
         """Removes the release, and checks that nothing but `keeps` remains and that no container crashed."""
         self.helm("uninstall", "violet")
@@ -76,19 +87,33 @@ class Release:
         entries = self.context.api.get(f"/api/v1/namespaces/{self.namespace}/secrets/{name}")["data"]
         return {key: base64.b64decode(text).decode() for key, text in entries.items()}
 
+    def generated_key_file(self) -> Path | None:
+        """Saves the client key that the chart generated, if there is one."""
+        if not self.context.api.send("GET", f"/api/v1/namespaces/{self.namespace}/secrets/{GENERATED_KEY}"):
+            return None
+        path = SCRATCH / f"{self.namespace}-client.key"
+        path.touch(mode=0o600)
+        path.write_text(self.secret(GENERATED_KEY)["client.key"])
+        return path
+
     def service(self) -> str:
         """Returns the client Service's address and port."""
         spec = self.context.api.get(f"/api/v1/namespaces/{self.namespace}/services/violet")["spec"]
         return f"{spec['clusterIP']}:{spec['ports'][0]['port']}"
 
     def client(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """Runs violet-client outside the pods, with the Service as its only server."""
+        """Runs violet-client outside the pods, with the Service as its only server, and with a generated key."""
+        key_file = self.generated_key_file()
+        return self.stranger(*([f"--client-key-file={key_file}"] if key_file else []), *arguments, stdin=stdin)
+
+    def stranger(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Like `client`, but without the generated key."""
         program = IMAGE / "usr/bin/violet-client"
         return attempt(*self.context.client.enter, program, "--servers", self.service(), *arguments, stdin=stdin)
 
     def start_load(self) -> Load:
         """Starts the verifying load through the Service."""
-        return Load(self.context.client, self.service(), self.context.runner.logs)
+        return Load(self.context.client, self.service(), self.generated_key_file(), self.context.runner.logs)
 
     def metrics(self) -> Metrics:
         """Returns a scraper for a `with` block."""

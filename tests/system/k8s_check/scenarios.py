@@ -5,12 +5,13 @@ import json
 import secrets
 import time
 
+from .api import Json
 from .commands import CHART, SCRATCH, attempt, output
 from .control_plane import ZONES
 from .load import COLD_KEYS
 from .metrics import MEMBERS_DOWN, Metrics
 from .pods import Pod
-from .release import NO_PODS, Context, Release
+from .release import NO_PODS, POD_NETWORK, Context, Release
 from .workload import cold_key
 
 NODES = 5
@@ -54,7 +55,9 @@ def scaling(context: Context) -> None:
         expect(min(keys) > 0, f"3 to 7 nodes: keys per node {keys}")
         leaving = release.pods()[:2:-1]
         for pod in leaving:
-            output(pod.container.exec("violet-client", "leave"))
+            error = release.refusal("upgrade", "--set=replicaCount=3")
+            expect(f"{pod.name}; run `violet-client leave`" in error, f"7 to 3 is refused until {pod.name} has left")
+            leave(release, pod)
         release.upgrade("--set=replicaCount=3")
         release.kubectl("delete", "pvc", *(f"data-{pod.name}" for pod in leaving))
         release.wait_settled(3)
@@ -65,6 +68,38 @@ def scaling(context: Context) -> None:
     release.wait_settled(4)
     expect(release.pods()[:3] == first, "3 to 4 nodes: a name that left joins again; scaling restarted no pod")
     load.finish(context.report)
+    release.uninstall()
+
+
+def hidden_keys(context: Context) -> None:
+    """A lower replicaCount while the surplus pod is unready without having left, or does not exist."""
+    release, expect = Release(context, "hidden-keys"), context.report.expect
+    two, one = "--set=replicaCount=2,preStopSeconds=0", "--set=replicaCount=1"
+
+    def expect_refused(what: str, verb: str = "upgrade") -> None:
+        expect("the claims data-violet-1;" in release.refusal(verb, one, "--dry-run=server"), f"refused: {what}")
+
+    release.install(2, two)
+    unready = {"type": "Ready", "status": "False", "lastTransitionTime": "2020-01-02T00:00:00Z"}
+    states: dict[str, Json] = {
+        "a pod on an unreachable host": {"ready": True, "state": {"running": {"startedAt": "2020-01-01T00:00:00Z"}}},
+        "a restarted pod": {"ready": False, "state": {"running": {"startedAt": "2020-01-03T00:00:00Z"}}},
+        "a crashed pod": {"ready": False, "state": {"waiting": {"reason": "CrashLoopBackOff"}}},
+    }
+    for what, state in states.items():
+        status = {"conditions": [unready], "containerStatuses": [{"name": "violet", **state}]}
+        context.api.send("PATCH", f"/api/v1/namespaces/{release.namespace}/pods/violet-1/status", {"status": status})
+        expect_refused(what)
+    release.uninstall()
+    expect_refused("an installation on the claims of more pods", "install")
+    release.helm("install", "violet", str(CHART), two, NO_PODS)
+    release.wait("the pods exist", lambda: "violet-1" in release.kubectl("get", "pods", "-o", "name"))
+    expect_refused("a pending pod with data")
+    release.upgrade("--set=replicaCount=3")
+    release.wait("the new pod exists", lambda: "violet-2" in release.kubectl("get", "pods", "-o", "name"))
+    expect(not release.refusal("upgrade", two), "a pod that never started can be removed")
+    release.kubectl("delete", "pvc", "data-violet-1", "--wait=false")
+    expect(not release.refusal("upgrade", one), "a pod whose claim was deleted can be removed")
     release.uninstall()
 
 
@@ -80,13 +115,14 @@ def own_secrets(context: Context) -> None:
     context.report.expect(
         (with_key, without_key) == (0, 4), f"violet-client exits {with_key} with the client key, {without_key} without"
     )
+    context.report.expect(not release.generated_key_file(), "no client key is generated")
     release.kubectl("delete", "secret", "keys", "client")
     release.uninstall()
 
 
 def service_upgrade(context: Context) -> None:
     """The client Service's ports under client-side apply, as in Helm 3, which merges ports by their number alone."""
-    release, options = Release(context, "service-upgrade"), (NO_PODS, "--server-side=false")
+    release, options = Release(context, "service-upgrade"), (NO_PODS, POD_NETWORK, "--server-side=false")
     upgrade = ("upgrade", "violet", str(CHART), *options)
 
     def expect(what: str, *wanted: str) -> None:
@@ -111,6 +147,12 @@ def service_upgrade(context: Context) -> None:
     expect("memcached off", "4410/UDP", "4410/TCP")
     expect_refused("service.port=4411")
     release.uninstall()
+
+
+def leave(release: Release, pod: Pod) -> None:
+    """Follows "Scale down" in docs/kubernetes.md for one pod."""
+    output(pod.container.exec("violet-client", "leave"))
+    release.kubectl("wait", "--for=condition=Ready=false", f"pod/{pod.name}")
 
 
 def rolling_restart(release: Release) -> None:

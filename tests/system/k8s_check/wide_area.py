@@ -1,13 +1,14 @@
 """The wide-area values: a hostNetwork node on each listed host, and the test client's Job."""
 
+import json
 import os
 
 from . import volumes
-from .commands import attempt, run, wait_until
+from .commands import CHART, attempt, run, wait_until
 from .container import IMAGE
 from .manifests import WIDE_AREA
 from .release import Context, Release
-from .scenarios import rolling_restart
+from .scenarios import leave, rolling_restart
 
 #: All hosts but one, which must stay empty.
 SITES = {"host-0": "vancouver", "host-1": "vancouver", "host-2": "paris", "host-3": "paris", "host-4": "tokyo"}
@@ -28,7 +29,19 @@ def check(context: Context) -> None:
     expect(sites == expected, f"members at their hosts' addresses, with sites {sorted(sites.values())}")
     _test_client(release)
     rolling_restart(release)
+    _remove_host(release, "host-0")
     release.uninstall()
+
+
+def _remove_host(release: Release, host: str) -> None:
+    values = json.loads(release.helm("get", "values", "violet", "-o", "json"))
+    del values["wideArea"]["hosts"][host]
+    upgrade = ("helm", "--namespace", release.namespace, "upgrade", "violet", CHART, "-f", "-")
+    error = attempt(*upgrade, stdin=json.dumps(values)).stderr
+    release.context.report.expect(f"removing {host}" in error, f"{host} cannot be removed before it has left")
+    leave(release, next(pod for pod in release.pods() if pod.node == host))
+    run(*upgrade, stdin=json.dumps(values))
+    release.wait("the pod is gone", lambda: len(release.pods()) < len(SITES))
 
 
 def _test_client(release: Release) -> None:

@@ -63,7 +63,7 @@ k8s-check compares the verdicts with those of a node.
 
 {{/* Keys, logins and TLS files that lack what they depend on, or name a Secret that is not mounted. */}}
 {{- define "violet.checkFiles" -}}
-{{- $has := dict "memcached.enabled" (.Values.memcached).enabled "security.clientKeySecret" .Values.security.clientKeySecret -}}
+{{- $has := dict "memcached.enabled" (.Values.memcached).enabled "security.clientKeySecret" (include "violet.clientKeySecret" .) -}}
 {{- range $name, $value := .Values.settings -}}
   {{- $_ := set $has (print "settings." $name) (not (has $value (list "" "off"))) -}}
   {{- $secret := regexFind "^/etc/violet/secrets/[^/]+/" (toString $value) | base -}}

@@ -2,6 +2,7 @@
 {{- define "violet.pod" -}}
 {{- $wide := .Values.wideArea.enabled -}}
 {{- $diskless := include "violet.diskless" . -}}
+{{- $clientKeySecret := include "violet.clientKeySecret" . -}}
 {{- $scheme := empty (include "violet.adminTls" .) | ternary "" ", scheme: HTTPS" -}}
 metadata:
   labels:
@@ -62,7 +63,7 @@ spec:
         - {name: data, mountPath: /var/lib/violet}
         {{- end }}
         - {name: keys, mountPath: /etc/violet/keys, readOnly: true}
-        {{- if .Values.security.clientKeySecret }}
+        {{- if $clientKeySecret }}
         - {name: client-key, mountPath: /etc/violet/client, readOnly: true}
         {{- end }}
         {{- range $index, $name := .Values.security.extraSecrets }}
@@ -87,7 +88,7 @@ spec:
       secret:
         secretName: {{ include "violet.secretName" . }}
         defaultMode: 288
-    {{- with .Values.security.clientKeySecret }}
+    {{- with $clientKeySecret }}
     - name: client-key
       secret:
         secretName: {{ . }}
@@ -156,9 +157,11 @@ tolerations:
 {{- if .Values.nodeIdFromName }}
 - --node-id={{ ternary "$(NODE_NAME)" "$(POD_NAME)" $wide }}
 {{- end }}
-{{- with .Values.security.allowClients }}
+{{- if include "violet.allowsAny" . }}
+- --allow-clients=any
+{{- else if .Values.security.allowClients }}
 {{- /* The pod's own address admits commands run with kubectl exec. */}}
-- --allow-clients=$(POD_IP),{{ join "," . }}
+- --allow-clients=$(POD_IP),{{ join "," .Values.security.allowClients }}
 {{- end }}
 {{- end -}}
 
@@ -184,7 +187,7 @@ tolerations:
   value: $(POD_IP):{{ .Values.ports.violet }}
 - name: VIOLET_CLUSTER_KEY_FILE
   value: /etc/violet/keys/cluster.key
-{{- if .Values.security.clientKeySecret }}
+{{- if include "violet.clientKeySecret" . }}
 - name: VIOLET_CLIENT_KEY_FILE
   value: /etc/violet/client/client.key
 {{- end }}

@@ -18,8 +18,9 @@
 {{- end -}}
 {{- end -}}
 {{- $settings := .Values.settings -}}
+{{- $clientKeySecret := include "violet.clientKeySecret" . -}}
 {{- $encryptsClients := eq (get $settings "client-encryption") "require" -}}
-{{- if and $encryptsClients (not .Values.security.clientKeySecret) -}}
+{{- if and $encryptsClients (not $clientKeySecret) -}}
 {{- fail "settings.client-encryption=require needs security.clientKeySecret" -}}
 {{- end -}}
 {{- if .Values.serviceMonitor.enabled -}}
@@ -31,24 +32,11 @@
 {{- end -}}
 {{- end -}}
 {{- if (.Values.memcached).enabled -}}
-{{- $requiresTls := eq (get $settings "memcached-tls") "require" -}}
-{{- $authenticates := or (get $settings "memcached-auth-file") (and $requiresTls (get $settings "tls-client-ca-file")) -}}
-{{- if and .Values.security.clientKeySecret (not $authenticates) -}}
-{{- fail "the memcached port would bypass security.clientKeySecret; set settings.memcached-auth-file, or settings.memcached-tls=require with settings.tls-client-ca-file" -}}
-{{- end -}}
-{{- if and $encryptsClients (not $requiresTls) -}}
+{{- if and $encryptsClients (ne (get $settings "memcached-tls") "require") -}}
 {{- fail "the memcached port would bypass settings.client-encryption=require; set settings.memcached-tls=require" -}}
 {{- end -}}
 {{- if has (int .Values.memcached.port) (list (int .Values.ports.violet) (int .Values.ports.admin)) -}}
 {{- fail "memcached.port must differ from ports.violet and ports.admin" -}}
-{{- end -}}
-{{- end -}}
-{{- if .Values.testClient.enabled -}}
-{{- if .Values.security.clientKeySecret -}}
-{{- fail "the test client cannot use a client key; unset security.clientKeySecret or testClient.enabled" -}}
-{{- end -}}
-{{- if and (has (toString (get .Values.settings "verify-source")) (list "on" "true")) (not .Values.security.allowClients) -}}
-{{- fail "the test client cannot pass verify-source; list its network and those of your clients in security.allowClients" -}}
 {{- end -}}
 {{- end -}}
 {{- if eq (int .Values.ports.violet) (int .Values.ports.admin) -}}
@@ -72,7 +60,7 @@
 {{- if eq (get $settings "admin-commands") "off" -}}
 {{- fail "memcached.allowFlush opens administrative commands; remove settings.admin-commands=off" -}}
 {{- end -}}
-{{- if not (or .Values.security.clientKeySecret (.Values.networkPolicy).enabled) -}}
+{{- if not (or $clientKeySecret (.Values.networkPolicy).enabled) -}}
 {{- fail "memcached.allowFlush would let any native client stop the nodes; set security.clientKeySecret or networkPolicy.enabled" -}}
 {{- end -}}
 {{- end -}}
@@ -103,3 +91,5 @@
 {{- end -}}
 {{- include "violet.checkMode" . -}}
 {{- include "violet.checkFiles" . -}}
+{{- include "violet.checkAccess" . -}}
+{{- include (ternary "violet.checkHosts" "violet.checkReplicaCount" .Values.wideArea.enabled) . -}}
