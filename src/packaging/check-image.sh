@@ -51,10 +51,11 @@ work, *arguments = sys.argv[1:]
 config = json.load(open(f"{work}/image.json"))
 process, linux = config["process"], config["linux"]
 process.update(terminal=False, noNewPrivileges=True, capabilities={})
+# The default command has a fixed port, so it keeps its own network.
 if arguments:
     process["args"][1:] = arguments
+    linux["namespaces"] = [one for one in linux["namespaces"] if one["type"] != "network"]
 config["root"]["readonly"] = True
-linux["namespaces"] = [one for one in linux["namespaces"] if one["type"] != "network"]
 config["mounts"] = [one for one in config["mounts"] if one["destination"] != "/var/lib/violet"] + [
     {"destination": "/var/lib/violet", "source": f"{work}/volume", "type": "bind", "options": ["bind"]},
     {"destination": "/keys", "source": f"{work}/keys", "type": "bind", "options": ["bind", "ro"]},
@@ -65,10 +66,11 @@ END
 
 client() { oci exec "$node" violet-client --servers "127.0.0.1:$port" "$@"; }
 with_key() { client --client-key-file /keys/client.key --encrypt "$@"; }
+# start CLIENT
 start() {
   oci run --bundle "$work/bundle" "$node" </dev/null >"$work/log" 2>&1 &
   pid=$! tries=0
-  until with_key alive >/dev/null 2>&1; do
+  until "$@" alive >/dev/null 2>&1; do
     tries=$((tries + 1))
     if [ "$tries" -ge 50 ] || ! kill -0 "$pid" 2>/dev/null; then fail 'no answer'; fi
     sleep 0.2
@@ -83,15 +85,28 @@ for key in cluster client; do
   "$work/bundle/rootfs/usr/bin/violet" keygen "$work/keys/$key.key" >/dev/null
 done
 chown -R 65532 "$work/keys"
+
+configure serve --listen "0.0.0.0:$port" --advertise "127.0.0.1:$port" --cluster-key-file /keys/cluster.key --check
+! oci run --bundle "$work/bundle" "$node" </dev/null >"$work/log" 2>&1 || fail 'a node would serve everyone'
+grep -q allow-clients "$work/log" || fail 'the refusal does not name allow-clients'
+
 configure serve --listen "127.0.0.1:$port" --cluster-key-file /keys/cluster.key --client-key-file /keys/client.key \
   --admin-commands key --verify-source on --peer-encryption require --client-encryption require
 
-start
+start with_key
 with_key put greeting hello || fail 'a write failed'
 ! client get greeting 2>/dev/null || fail 'a client without the key could read'
 ! with_key wipeout >/dev/null 2>&1 || fail 'a client without the cluster key could erase the data'
 stop
-start
+start with_key
 [ "$(with_key get greeting)" = hello ] || fail 'a new container lacks the value'
+stop
+
+# The data above belongs to a member with another address and key.
+find "$work/volume" -mindepth 1 -delete
+configure
+port=4410
+start client
+client put greeting hello || fail 'the default command does not serve'
 stop
 echo "container: works in ${runtime##*/}, locked down, and a new container keeps the data"

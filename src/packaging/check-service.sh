@@ -1,16 +1,16 @@
 #!/bin/sh
-# Tests the units inside the throwaway machine that check.sh boots, where the service runs: check-service.sh PORT
+# Tests the units inside the throwaway machine that check.sh boots, where the service runs: check-service.sh PORT [OLD_DEB]
 set -eu
 [ "$(systemd-detect-virt --container)" = systemd-nspawn ] || { echo 'only check.sh runs this script' >&2; exit 2; }
 
-port=$1
+port=$1 old=${2-}
 copies=/run/credentials/violet.service
 backups=/var/lib/violet-backup
 cd /etc/violet
 
 fail() {
   echo "service: $1"
-  journalctl --no-pager --lines 20 --unit violet-backup
+  journalctl --no-pager --lines 20 --unit violet --unit violet-backup
   exit 1
 }
 
@@ -57,3 +57,46 @@ mv /run/violet.toml violet.toml
 for name in $secrets; do
   rm "$name"
 done
+
+upgrade() { dpkg --install /violet.deb </dev/null >/run/dpkg.log 2>&1; }
+main_pid() { systemctl show --value --property MainPID violet; }
+# refused TEXT: the upgrade fails with this text, and the node keeps running.
+refused() {
+  before=$(main_pid)
+  ! upgrade || fail "an upgrade succeeded despite $1"
+  grep -q "$1" /run/dpkg.log || fail "the refusal does not name $1: $(cat /run/dpkg.log)"
+  [ "$(main_pid)" = "$before" ] || fail 'a refused upgrade stopped the node'
+}
+accepted() {
+  before=$(main_pid)
+  upgrade || fail "the upgrade failed: $(cat /run/dpkg.log)"
+  # This waits for the restart that postinst has queued.
+  systemctl start violet || fail 'the upgraded node does not start'
+  [ "$(main_pid)" != "$before" ] || fail 'the upgrade did not restart the node'
+  [ "$(violet-client get color)" = violet ] || fail 'the upgrade lost a key'
+}
+
+cp violet.toml /run/violet.toml
+systemctl start violet
+echo 'no-such-setting = 1' >>violet.toml
+refused no-such-setting
+cp /run/violet.toml violet.toml
+
+# The machine has only loopback, but a node cannot know that of the wildcard address.
+drop_in=/run/systemd/system/violet.service.d/open.conf
+mkdir -p "${drop_in%/*}"
+printf '[Service]\nExecStart=\nExecStart=violet serve --config /etc/violet/violet.toml --listen 0.0.0.0:%s\n' "$port" >"$drop_in"
+echo "Environment=VIOLET_ADVERTISE=127.0.0.1:$port" >>"$drop_in"
+if [ -n "$old" ]; then
+  systemctl stop violet
+  dpkg --install "$old" </dev/null >/run/dpkg.log 2>&1 || fail "the rollback failed: $(cat /run/dpkg.log)"
+  systemctl start violet || fail 'the earlier node does not start'
+fi
+refused allow-clients
+[ -z "$old" ] || systemctl restart violet || fail 'after a refused upgrade, the node cannot restart'
+echo 'VIOLET_ALLOW_CLIENTS="any"' >/run/violet.env
+echo 'EnvironmentFile=/run/violet.env' >>"$drop_in"
+accepted
+rm "$drop_in" /run/violet.env
+accepted
+echo 'service: an upgrade checks the settings and the drop-ins first, and then restarts the node'

@@ -57,6 +57,31 @@ archive() {
   env -i "$programs/violet-testbed" --version >/dev/null
 }
 
+# A module of the host would bring in the host's glibc, which can crash a static program. Whatever obeys this
+# nsswitch.conf tries to load a module, and gives up before it reads the hosts file.
+name_services() {
+  unshare --mount --net true 2>/dev/null || { skip 'name services' 'no namespace can be created'; return; }
+  etc=$work/etc
+  mkdir "$etc"
+  echo 'hosts: absent [UNAVAIL=return] files' >"$etc/nsswitch.conf"
+  echo '127.0.0.1 node.test' >"$etc/hosts"
+  printf '[[host]]\nname = "node"\nhost = "node.test"\n' >"$work/inventory.toml"
+  # shellcheck disable=SC2016 # the inner shell expands them
+  PATH=$programs:$PATH unshare --mount --net sh -eu -c '
+    cd "$1"
+    ip link set lo up
+    mount --bind etc/nsswitch.conf /etc/nsswitch.conf
+    mount --bind etc/hosts /etc/hosts
+    ! getent ahosts node.test || { echo "the control found the name"; exit 1; }
+    violet cluster --nodes 1 --host node.test --port "$2" --dir names -- sh -ec "
+      violet-client --servers node.test:$2 put greeting hello
+      violet-testclient load --servers node.test:$2 --rate 10 --seconds 1 --keys 1"
+    violet-testbed inventory check --inventory inventory.toml
+  ' sh "$work" "$port" >"$work/log" 2>&1 ||
+    { echo 'name services: a program failed beside a module of the host:'; cat "$work/log"; exit 1; }
+  echo 'name services: no program loads a module of the host'
+}
+
 unit() {
   has systemd-analyze || { skip unit 'there is no systemd-analyze'; return; }
   sed "s|^ExecStart=|&$programs/|" "$work/archive/lib/systemd/system/violet.service" >"$work/violet.service"
@@ -103,7 +128,7 @@ service() {
   if [ "$tries" -lt 60 ]; then
     if machine systemctl start violet && machine violet-client put greeting again &&
       machine systemctl restart violet && [ "$(machine violet-client get greeting)" = again ] &&
-      machine sh -s "$port" <"$here/check-service.sh" && machine systemctl stop violet; then
+      machine sh -s "$port" "${old:+/old.deb}" <"$here/check-service.sh" && machine systemctl stop violet; then
       echo 'service: works'
     else
       machine journalctl --no-pager --unit violet
@@ -125,6 +150,7 @@ package() {
   debian=$work/debian
   new_debian "$debian"
   cp "$packed"/violet_*.deb "$debian/violet.deb"
+  [ -z "$old" ] || cp "$old" "$debian/old.deb"
   within() { chroot "$debian" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive "$@"; }
   apt_get() { within apt-get -qq -y "$@" >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }; }
   apt_get install ./violet.deb
@@ -173,7 +199,6 @@ package() {
 # An upgrade must neither change the settings nor prompt, which fails without standard input.
 upgrade() {
   [ -n "$old" ] || { echo 'upgrade from an earlier package: not requested; make dist-upgrade-check runs it'; return; }
-  cp "$old" "$debian/old.deb"
   dpkg_() { within dpkg "$@" </dev/null >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }; }
   for edit in '' 's/^memory-mib = .*/memory-mib = 200/'; do
     dpkg_ --install old.deb
@@ -186,6 +211,26 @@ upgrade() {
     dpkg_ --purge violet
   done
   echo 'upgrade: edited and unedited settings survive an upgrade and a rollback'
+
+  # Settings with which only the earlier node starts, and what the refusal must name.
+  while read -r remedy edit; do
+    dpkg_ --install old.deb
+    sed -i "$edit" "$settings"
+    within violet serve --check --config /etc/violet/violet.toml >"$work/log" 2>&1 || { cat "$work/log"; exit 1; }
+    cp "$debian/usr/bin/violet" "$work/violet"
+    if within dpkg --install violet.deb </dev/null >"$work/log" 2>&1 || ! grep -q "$remedy" "$work/log"; then
+      echo "upgrade: no refusal that names $remedy:"
+      cat "$work/log"
+      exit 1
+    fi
+    cmp "$debian/usr/bin/violet" "$work/violet"
+    [ -z "$(within dpkg --audit)" ] || { within dpkg --audit; exit 1; }
+    dpkg_ --purge violet
+  done <<END
+allow-clients s/^listen = .*/listen = "0.0.0.0:$port"\nadvertise = "192.0.2.1:$port"/; /^servers =/d
+cluster-key-file s/:4410/:$port/; /^cluster-key-file =/d
+END
+  echo 'upgrade: refused, with nothing replaced, if the new node would not start'
 }
 
 policy() {
@@ -219,6 +264,7 @@ image() {
 
 (cd "$packed" && sha256sum --quiet -c SHA256SUMS)
 archive
+name_services
 unit
 policy
 package

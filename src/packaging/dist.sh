@@ -191,7 +191,10 @@ debian_package() {
   fill_in "$here/deb/control" | sed "s/SIZE/$size/" |
     MAINTAINER=$maintainer awk '/^Maintainer:/ { $0 = "Maintainer: " ENVIRON["MAINTAINER"] } 1' >"$root/DEBIAN/control"
   cp "$here/deb/conffiles" "$root/DEBIAN/"
-  install -m 755 "$here/deb/postinst" "$here/deb/prerm" "$here/deb/postrm" "$root/DEBIAN/"
+  install -m 755 "$here/deb/preinst" "$here/deb/postinst" "$here/deb/prerm" "$here/deb/postrm" "$root/DEBIAN/"
+  # preinst runs the new node before dpkg unpacks anything but the control files.
+  install -m 755 "$programs/violet" "$root/DEBIAN/node"
+  strip --strip-all "$root/DEBIAN/node" 2>/dev/null || true
   # Every Debian and Ubuntu unpacks xz.
   dpkg-deb --root-owner-group -Zxz --build "$root" "$to/violet_${version}_$arch.deb" >/dev/null
 }
