@@ -31,7 +31,7 @@ use clap::CommandFactory;
 use dump::DumpArguments;
 use report::{Failure, Report};
 use top::TopArguments;
-use violet_cli_support::{text, usage};
+use violet_cli_support::{machine, text, usage};
 use violet_client::overview::Watcher;
 use violet_client::servers::{Found, ServerList};
 use violet_client::wire::{KEY_BYTES_MAX, item};
@@ -42,6 +42,7 @@ use violet_client::{AccessKey, Client, Error, Format, ItemError, Key, Operation,
 const VALUE_FILE_BYTES_MAX: usize = 2 * item::LARGE_VALUE_BYTES_MAX;
 
 fn main() -> ExitCode {
+    machine::use_builtin_name_services();
     let arguments = match Arguments::read() {
         Ok(arguments) => arguments,
         Err(error) => return usage::end("violet-client", &error),
