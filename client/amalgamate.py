@@ -27,6 +27,7 @@ PYTHON_MODULES = (
     "_servers",
     "_crypto",
     "_wire",
+    "_probes",
     "_ops",
     "_sessions",
     "_slots",

@@ -13,10 +13,13 @@ import java.lang.invoke.MethodHandles;
 import java.lang.invoke.MethodType;
 import java.lang.ref.Cleaner;
 import java.net.Inet4Address;
+import java.net.Inet6Address;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.ProtocolException;
+import java.net.ProtocolFamily;
 import java.net.SocketAddress;
+import java.net.StandardProtocolFamily;
 import java.net.StandardSocketOptions;
 import java.net.UnknownHostException;
 import java.nio.BufferUnderflowException;
@@ -69,6 +72,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.BiFunction;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -207,6 +211,7 @@ public final class Violet implements AutoCloseable {
     }
 
     Violet(Options options, List<Host> hosts) {
+        Host.chooseFamily(hosts);
         list(Host.serversOf(hosts));
         hasNames = hosts.stream().anyMatch(Host::isName);
         names = new Names(this, hosts, options.resolver);
@@ -4507,7 +4512,10 @@ public final class Violet implements AutoCloseable {
         final String name;
         private final String host;
         private final int port;
-        private volatile List<Server> servers = List.of();
+        private volatile List<Server> ipv4 = List.of();
+        private volatile List<Server> ipv6 = List.of();
+        /** The family to use if it has both. While that is null, IPv4 is used. */
+        private volatile ProtocolFamily family;
 
         Host(String name, String host, int port) {
             this.name = name;
@@ -4525,23 +4533,49 @@ public final class Violet implements AutoCloseable {
                 throw new UnknownHostException();
             }
             List<InetAddress> all = Arrays.asList(resolver.addresses(host));
-            // "localhost" is often both, and servers mostly listen on IPv4.
-            boolean hasIpv4 = all.stream().anyMatch(one -> one instanceof Inet4Address);
-            List<InetAddress> kept = all.stream().filter(one -> !hasIpv4 || one instanceof Inet4Address).distinct()
+            ipv4 = serversIn(all, Inet4Address.class);
+            ipv6 = serversIn(all, Inet6Address.class);
+        }
+
+        private List<Server> serversIn(List<InetAddress> all, Class<?> type) {
+            List<InetAddress> kept = all.stream().filter(type::isInstance).distinct()
                 .sorted(Comparator.comparing(InetAddress::getAddress, Arrays::compareUnsigned))
                 .collect(Collectors.toList());
             Function<InetAddress, Server> server = one ->
                 new Server(kept.size() == 1 ? name : Servers.joined(one, port), new InetSocketAddress(one, port));
-            servers = kept.stream().map(server).collect(Collectors.toList());
+            return kept.stream().map(server).collect(Collectors.toList());
+        }
+
+        List<Server> servers() {
+            return ipv4.isEmpty() || family == StandardProtocolFamily.INET6 && !ipv6.isEmpty() ? ipv6 : ipv4;
+        }
+
+        /** Sets the family of the names that have both. A name keeps the one on which a server has answered. */
+        static void chooseFamily(List<Host> hosts) {
+            List<Host> undecided = new ArrayList<>(hosts);
+            undecided.removeIf(host -> host.family != null || host.ipv4.isEmpty() || host.ipv6.isEmpty());
+            if (undecided.isEmpty()) {
+                return;
+            }
+            List<Server> ipv4 = new ArrayList<>();
+            List<Server> ipv6 = new ArrayList<>();
+            for (Host host : undecided) {
+                ipv4.addAll(host.ipv4);
+                ipv6.addAll(host.ipv6);
+            }
+            try (Probes overIpv4 = new Probes(ipv4); Probes overIpv6 = new Probes(ipv6)) {
+                ProtocolFamily answering = Probes.answeringFamily(overIpv4, overIpv6);
+                undecided.forEach(host -> host.family = answering);
+            }
         }
 
         /** One server per address. A name yields only those that no IP address and no earlier name provides. */
         static List<Server> serversOf(List<Host> hosts) {
             Set<SocketAddress> listed = new HashSet<>();
-            hosts.stream().filter(host -> !host.isName()).forEach(host -> listed.addAll(Servers.addresses(host.servers)));
+            hosts.stream().filter(host -> !host.isName()).forEach(host -> listed.addAll(Servers.addresses(host.servers())));
             List<Server> servers = new ArrayList<>();
             for (Host host : hosts) {
-                for (Server server : host.servers) {
+                for (Server server : host.servers()) {
                     if (!host.isName() || listed.add(server.address)) {
                         servers.add(server);
                     }
@@ -4990,6 +5024,7 @@ public final class Violet implements AutoCloseable {
                     }
                 }
             }
+            Host.chooseFamily(hosts);
             List<Server> found = Host.serversOf(hosts);
             Set<SocketAddress> old = client.listedAddresses;
             if (!Servers.addresses(found).equals(old)) {
@@ -5308,6 +5343,97 @@ public final class Violet implements AutoCloseable {
                 } finally {
                     table.reset();
                 }
+            }
+        }
+    }
+
+    /** The probes of one address family, which find out whether a cluster listens on it. */
+    private static final class Probes implements AutoCloseable {
+        /** The most addresses of each family that are probed. */
+        private static final int ADDRESSES_MAX = 8;
+        /** The longest wait for an answer. It exceeds the round trip between continents. */
+        private static final long WAIT_MS_MAX = 500;
+        private static final long RESEND_EVERY_MS = 100;
+        private static final long POLL_EVERY_NANOS = 1_000_000;
+
+        /** Connected, so that they report ICMP errors. A socket is closed at its first error. */
+        private final List<DatagramChannel> sockets = new ArrayList<>();
+        private boolean hasAnswer;
+
+        Probes(List<Server> servers) {
+            servers.stream().limit(ADDRESSES_MAX).forEach(server -> {
+                DatagramChannel socket = null;
+                try {
+                    socket = DatagramChannel.open();
+                    socket.connect(server.address).configureBlocking(false);
+                    sockets.add(socket);
+                } catch (IOException | IllegalArgumentException unreachable) {
+                    // The latter means that this host has no IPv6.
+                    discard(socket);
+                }
+            });
+        }
+
+        /** IPv4 if a server answers on it, or else IPv6 if one does, or else null. */
+        static ProtocolFamily answeringFamily(Probes ipv4, Probes ipv6) {
+            byte[] id = new byte[16];
+            ThreadLocalRandom.current().nextBytes(id);
+            // A server of the raw format reads its command from this byte of the envelope's ID.
+            id[14] = Protocol.IS_ALIVE;
+            byte[] request = Wire.envelope(id, Wire.payload(Protocol.IS_ALIVE, null, null));
+            long start = Clock.nowMs();
+            long sendAtMs = start;
+            while (Clock.nowMs() < start + WAIT_MS_MAX) {
+                byte[] due = sendAtMs <= Clock.nowMs() ? request : null;
+                sendAtMs += due == null ? 0 : RESEND_EVERY_MS;
+                ipv6.step(due);
+                if (ipv6.hasFailed()) {
+                    return null;
+                }
+                ipv4.step(due);
+                if (ipv4.hasAnswer) {
+                    return StandardProtocolFamily.INET;
+                }
+                if (ipv6.hasAnswer && ipv4.hasFailed()) {
+                    break;
+                }
+                LockSupport.parkNanos(POLL_EVERY_NANOS);
+            }
+            return ipv6.hasAnswer ? StandardProtocolFamily.INET6 : null;
+        }
+
+        /** Sends the request unless it is null, and looks for an answer. A refusal is one too. */
+        private void step(byte[] request) {
+            sockets.removeIf(socket -> {
+                try {
+                    if (request != null) {
+                        socket.write(ByteBuffer.wrap(request));
+                    }
+                    hasAnswer |= 0 < socket.read(ByteBuffer.allocate(512));
+                    return false;
+                } catch (IOException refused) {
+                    discard(socket);
+                    return true;
+                }
+            });
+        }
+
+        private boolean hasFailed() {
+            return !hasAnswer && sockets.isEmpty();
+        }
+
+        @Override
+        public void close() {
+            sockets.forEach(Probes::discard);
+        }
+
+        private static void discard(DatagramChannel socket) {
+            try {
+                if (socket != null) {
+                    socket.close();
+                }
+            } catch (IOException ignored) {
+                // Nothing more is sent on it.
             }
         }
     }
@@ -6140,7 +6266,7 @@ public final class Violet implements AutoCloseable {
         /** Splits HOST:PORT and looks the host up. */
         private void add(String name, String entry, String place) {
             int colon = entry.lastIndexOf(':');
-            if (colon < 0) {
+            if (colon < 0 || entry.endsWith("]")) {
                 throw wrong(place, "no port; write HOST:PORT");
             }
             String host = entry.substring(0, colon);
@@ -6167,6 +6293,19 @@ public final class Violet implements AutoCloseable {
                 parsed.lookUp(resolver);
             } catch (UnknownHostException error) {
                 unknown.add(place + ": cannot look up the host");
+            }
+            if (!parsed.isName()) {
+                parsed.servers().forEach(server -> checkUnicast(server.address.getAddress(), place));
+            }
+        }
+
+        /** Refuses an IP address that names no single machine. */
+        private static void checkUnicast(InetAddress ip, String place) {
+            if (ip.isMulticastAddress() || ip.getHostAddress().equals("255.255.255.255")) {
+                throw wrong(place, "a multicast or broadcast address is no server; write the address of one node");
+            }
+            if (ip instanceof Inet6Address && ip.isLinkLocalAddress() && ((Inet6Address) ip).getScopeId() == 0) {
+                throw wrong(place, "a link-local address needs a zone: [ADDRESS%INTERFACE]:PORT");
             }
         }
 

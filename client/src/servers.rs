@@ -7,10 +7,12 @@
 //! zeros. The Python and Java clients follow the same rules: `tests/languages/server_lists.txt` has the shared cases.
 //!
 //! A host name stands for all of its addresses of one [`Family`], in ascending order, except those that another
-//! entry provides. [`find`] and [`find_in_file`] skip and report hosts that do not resolve; [`load`] and the other
+//! entry provides. [`find`], [`load`] and [`ServerList`] probe the servers of names that have both families, for up to
+//! 0.5 s. [`find`] and [`find_in_file`] skip and report hosts that do not resolve; [`load`] and the other
 //! parsers reject the whole list. They resolve names once; a [`ServerList`] keeps them for later lookups.
 
 pub(crate) mod list;
+mod probe;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -49,7 +51,7 @@ pub struct Found {
 /// The address family to use for a host name that has both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
-    /// IPv4. Clients prefer it: `localhost` is often both, and servers mostly listen on IPv4.
+    /// IPv4. Clients use it unless servers answer only on IPv6.
     V4,
     /// IPv6.
     V6,
@@ -160,13 +162,15 @@ pub fn find(given: &str) -> Result<Found, ServersError> {
 }
 
 fn parse(given: &str, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
-    if Path::new(given).exists() || text::is_input(Path::new(given)) {
-        return parse_lines(given, &read_file(Path::new(given))?, Family::V4, look_up);
-    }
-    if !given.is_empty() && !given.contains(':') {
+    let mut parsed = if Path::new(given).exists() || text::is_input(Path::new(given)) {
+        parse_lines(given, &read_file(Path::new(given))?, None, look_up)?
+    } else if given.is_empty() || given.contains(':') {
+        parse_inline(given, None, look_up)?
+    } else {
         return Err(ServersError::NeitherFileNorServer(given.to_owned()));
-    }
-    parse_inline(given, look_up)
+    };
+    probe::choose_family(&mut parsed.hosts);
+    Ok(parsed)
 }
 
 /// Returns the servers, or fails if any host did not resolve.
@@ -201,7 +205,7 @@ pub fn parse_file(path: &str, text: &str) -> Result<Vec<Server>, ServersError> {
 /// # Errors
 /// If the list is invalid or empty, or no host resolves.
 pub fn find_in_file(path: &str, text: &str) -> Result<Found, ServersError> {
-    parse_lines(path, text, Family::V4, &look_up)?.some()
+    parse_lines(path, text, None, &look_up)?.some()
 }
 
 /// Like [`find_in_file`], but prefers addresses of `family`, and succeeds even if no host resolves.
@@ -209,10 +213,15 @@ pub fn find_in_file(path: &str, text: &str) -> Result<Found, ServersError> {
 /// # Errors
 /// If the list is invalid or empty.
 pub fn find_in_file_for(path: &str, text: &str, family: Family) -> Result<Found, ServersError> {
-    Ok(parse_lines(path, text, family, &look_up)?.found())
+    Ok(parse_lines(path, text, Some(family), &look_up)?.found())
 }
 
-fn parse_lines(path: &str, text: &str, family: Family, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
+fn parse_lines(
+    path: &str,
+    text: &str,
+    family: Option<Family>,
+    look_up: LookUp<'_>,
+) -> Result<Parsed, ServersError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // One line without a port among others is a mistake.
     let has_ports = text.lines().any(|line| line.split('#').next().is_some_and(|entry| entry.contains(':')));
@@ -229,12 +238,20 @@ fn parse_lines(path: &str, text: &str, family: Family, look_up: LookUp<'_>) -> R
 /// # Errors
 /// [`ServersError`] names the first bad entry.
 pub fn parse_list(text: &str) -> Result<Vec<Server>, ServersError> {
-    all(parse_inline(text, &look_up)?.found())
+    parse_list_for(text, Family::V4)
 }
 
-fn parse_inline(text: &str, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
+/// Like [`parse_list`], but prefers addresses of `family`.
+///
+/// # Errors
+/// [`ServersError`] names the first bad entry.
+pub fn parse_list_for(text: &str, family: Family) -> Result<Vec<Server>, ServersError> {
+    all(parse_inline(text, Some(family), &look_up)?.found())
+}
+
+fn parse_inline(text: &str, family: Option<Family>, look_up: LookUp<'_>) -> Result<Parsed, ServersError> {
     let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    gather(entries.map(|entry| (Host::parse(entry, entry), None, entry)), None, Family::V4, look_up)
+    gather(entries.map(|entry| (Host::parse(entry, entry), None, entry)), None, family, look_up)
 }
 
 /// A well-formed entry of a list.
@@ -243,8 +260,10 @@ struct Host {
     name: String,
     endpoint: Endpoint,
     site: Option<String>,
-    /// Empty until it resolves.
+    /// Of both families; empty until it resolves.
     addresses: Vec<SocketAddr>,
+    /// The family to use if it has both. Until that is known, IPv4 is used.
+    family: Option<Family>,
 }
 
 impl Host {
@@ -254,6 +273,7 @@ impl Host {
             endpoint: parse_endpoint(endpoint)?,
             site: None,
             addresses: Vec::new(),
+            family: None,
         })
     }
 }
@@ -283,16 +303,16 @@ type LookUp<'a> = &'a dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>>;
 fn gather<'a>(
     lines: impl Iterator<Item = Line<'a>>,
     path: Option<&str>,
-    family: Family,
+    family: Option<Family>,
     look_up: LookUp<'_>,
 ) -> Result<Parsed, ServersError> {
     let (mut hosts, mut unknown) = (Vec::new(), Vec::new());
     for (host, place, text) in lines {
         let error = |reason| ServersError::Entry { place: place.clone(), text: text.to_owned(), reason };
-        let mut host = host.map_err(error)?;
+        let mut host = Host { family, ..host.map_err(error)? };
         match look_up(&host.endpoint.host, host.endpoint.port) {
             Ok(addresses) if addresses.is_empty() => unknown.push(error("the host has no address".into())),
-            Ok(addresses) => host.addresses = family.select(addresses),
+            Ok(addresses) => host.addresses = addresses,
             Err(why) => unknown.push(error(format!("cannot look up the host: {why}"))),
         }
         hosts.push(host);
@@ -308,7 +328,8 @@ fn servers_of(hosts: &[Host]) -> Vec<Server> {
     let literals = hosts.iter().filter(|host| !host.endpoint.is_name());
     let mut listed: BTreeSet<SocketAddr> = literals.flat_map(|host| &host.addresses).copied().collect();
     let mut servers = Vec::new();
-    for Host { name, endpoint, site, addresses } in hosts {
+    for Host { name, endpoint, site, addresses, family } in hosts {
+        let addresses = family.unwrap_or(Family::V4).select(addresses.clone());
         let kept = addresses.iter().filter(|address| !endpoint.is_name() || listed.insert(**address));
         servers.extend(kept.map(|&address| Server { name: name.clone(), address, site: site.clone() }));
     }
@@ -335,7 +356,8 @@ fn with_site(line: &str, has_ports: bool) -> Result<Host, String> {
 }
 
 fn parse_endpoint(entry: &str) -> Result<Endpoint, String> {
-    let (host, port) = entry.rsplit_once(':').ok_or("no port; write HOST:PORT")?;
+    let (host, port) =
+        entry.rsplit_once(':').filter(|_| !entry.ends_with(']')).ok_or("no port; write HOST:PORT")?;
     let port = match port.parse::<u16>() {
         Ok(number) if 0 < number && !port.starts_with('+') => number,
         _ => return Err(format!("port \"{port}\" is not a number from 1 to 65535")),
@@ -351,7 +373,22 @@ fn parse_endpoint(entry: &str) -> Result<Endpoint, String> {
     }
     let advice = "write a name, or an IPv4 address as four decimal numbers";
     let host = canonical_host(host).ok_or_else(|| format!("\"{host}\" is not a valid host; {advice}"))?;
-    Ok(Endpoint { host, port })
+    Ok(Endpoint { host: unicast_host(host)?, port })
+}
+
+/// Refuses an IP address that names no single machine, and unmaps an IPv4-mapped one, so that a node has one spelling.
+fn unicast_host(host: String) -> Result<String, &'static str> {
+    let address = host.split('%').next().unwrap_or_default();
+    match address.parse().map(|ip: IpAddr| ip.to_canonical()) {
+        Ok(ip) if ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
+            Err("a multicast or broadcast address is no server; write the address of one node")
+        }
+        Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() && address == host => {
+            Err("a link-local address needs a zone: [ADDRESS%INTERFACE]:PORT")
+        }
+        Ok(IpAddr::V4(ip)) if address == host => Ok(ip.to_string()),
+        Ok(_) | Err(_) => Ok(host),
+    }
 }
 
 /// Drops the leading zeros of an IPv4 address, which the resolver reads as octal. Returns `None` for other numeric
@@ -440,7 +477,7 @@ mod tests {
             };
             Ok(ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), port)).collect())
         };
-        all(gather(lines, None, family, &look_up)?.found())
+        all(gather(lines, None, Some(family), &look_up)?.found())
     }
 
     #[test]

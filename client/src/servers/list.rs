@@ -10,7 +10,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::{Family, Found, Host, ServersError, look_up, parse, servers_of};
+use super::{Found, Host, ServersError, look_up, parse, probe, servers_of};
 
 /// The shortest time between two rounds of lookups.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -165,9 +165,10 @@ fn resolve_again(mut hosts: Vec<Host>, resolver: &Resolver) -> Vec<Host> {
         if found.is_empty() {
             log::info!("lookup of {} failed; keeping its addresses", host.endpoint.host);
         } else {
-            host.addresses = Family::V4.select(found);
+            host.addresses = found;
         }
     }
+    probe::choose_family(&mut hosts);
     hosts
 }
 

@@ -97,6 +97,7 @@ final class VioletTest {
         tests.put("wrong item arguments are not sent", VioletTest::itemArguments);
         tests.put("lists of servers", VioletTest::lists);
         tests.put("a name stands for all its addresses, and a failed lookup keeps them", VioletTest::names);
+        tests.put("a name stands for IPv6 if only that answers", VioletTest::families);
         tests.put("a call follows a name to a new address", VioletTest::moves);
         tests.put("key hashes match the reference implementations", VioletTest::hashes);
         tests.put("timeouts follow the RTT and the deadline", VioletTest::schedules);
@@ -466,6 +467,40 @@ final class VioletTest {
             equal(violet.names.refresh(500) == null, true);
             violet.names.refresh(1_000).join();
             equal(violet.servers(), List.of("violet:1"));
+        }
+    }
+
+    private static void families() throws Exception {
+        DatagramSocket node;
+        try {
+            node = new DatagramSocket(0, InetAddress.getByName("::1"));
+        } catch (IOException noIpv6) {
+            return;
+        }
+        new Thread(() -> {
+            try {
+                while (true) {
+                    DatagramPacket probe = new DatagramPacket(new byte[512], 512);
+                    node.receive(probe);
+                    // Only what a server of the raw format also reads as IS_ALIVE is answered.
+                    if (probe.getData()[16] == 6) {
+                        node.send(probe);
+                    }
+                }
+            } catch (IOException closed) {
+                // The test has ended.
+            }
+        }).start();
+        try (node) {
+            String name = "violet:" + node.getLocalPort();
+            List<String> servers = List.of();
+            // A busy host can delay the answer beyond the wait. Only a name with several addresses shows them.
+            for (int attempt = 0; attempt < 20 && servers.size() != 1; attempt++) {
+                try (Violet violet = new Violet(name, resolving("127.0.0.8 127.0.0.9 ::1"))) {
+                    servers = violet.servers();
+                }
+            }
+            equal(servers, List.of(name));
         }
     }
 

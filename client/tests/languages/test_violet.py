@@ -570,6 +570,29 @@ class Names(unittest.TestCase):
         with resolving([("127.0.0.10", 1), ("::1", 1, 0, 0), ("127.0.0.9", 1), ("127.0.0.9", 1)]):
             self.assertEqual(violet.Client("violet:1").servers, ["127.0.0.9:1", "127.0.0.10:1"])
 
+    def test_a_name_stands_for_ipv6_if_only_that_answers_and_then_keeps_it(self) -> None:
+        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as node:
+            try:
+                node.bind(("::1", 0))
+            except OSError:
+                self.skipTest("this host has no IPv6")
+            probes = []
+
+            def answer(_: float) -> None:
+                probe, sender = node.recvfrom(512)
+                probes.append(probe)
+                node.sendto(b"answer", sender)
+
+            # The node answers while the client sleeps, and the clock stands still until it has.
+            clock = mock.patch.object(violet.time, "perf_counter", lambda: max(len(probes) - 1, 0) + len(probes) / 5)
+            both = [("127.0.0.1", 1), node.getsockname()]
+            with resolving(both, both):
+                with clock, mock.patch.object(violet.time, "sleep", answer):
+                    client = violet.Client("violet:1")
+                client._resolve_again()
+            self.assertEqual([server.address for server in client._servers], [node.getsockname()])
+            self.assertEqual(probes[0][16], 6, "a server of the raw format reads IS_ALIVE too")
+
     def test_a_call_follows_a_name_to_a_new_address(self) -> None:
         for keys in (["a"], ["a", "b"]):
             with Server(lambda _: []) as old, Server(verifying) as new, resolving([old.address], [new.address]):

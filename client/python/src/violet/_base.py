@@ -67,7 +67,7 @@ from ._outage import _Outage
 from ._results import Closed, Status, TimedOut, _NoSocket, _is_interrupt
 from ._routing import _Distances, _Router
 from ._runtime import _RANDOM, _log_events, _queue_event
-from ._servers import _Server, _find_hosts, _in_one_family, _servers_of
+from ._servers import _Server, _choose_family, _find_hosts, _in_one_family, _servers_of
 from ._sessions import _Sessions
 from ._slots import _Slots
 from ._streams import _Run, _StreamPool
@@ -521,6 +521,7 @@ class _BaseClient:
                     if not host.is_failing:
                         _queue_event("lookup of %s failed; keeping its addresses", host.host)
                     host.is_failing = True
+        _choose_family(self._hosts)
         servers = _in_one_family(_servers_of(self._hosts))
         if servers != self._servers:
             pool, removed = self._stream_pool(), self._listed - {server.address for server in servers}

@@ -8,6 +8,7 @@ use super::replicas::ask_operator;
 use super::report::{Failure, Report};
 use violet_client::members::line::Credential;
 use violet_client::members::operations::{FORGET, forget};
+use violet_client::servers::Family;
 use violet_client::{Client, Error, overview, servers};
 
 const RETRY_EVERY: Duration = Duration::from_millis(500);
@@ -42,7 +43,8 @@ pub fn run(
     arguments: &ForgetArguments,
 ) -> Result<(), Failure> {
     let credential = arguments.key.read(list)?;
-    let address = address_of(&arguments.member)?;
+    let family = if client.servers().iter().all(SocketAddr::is_ipv6) { Family::V6 } else { Family::V4 };
+    let address = address_of(&arguments.member, family)?;
     let member = address.map_or_else(|| arguments.member.clone(), |address| address.to_string());
     let request = [&[FORGET], member.as_bytes()].concat();
     let (begun, mut has_announced) = (Instant::now(), false);
@@ -78,13 +80,13 @@ pub fn run(
 }
 
 /// The address that `IP:PORT` or `HOST:PORT` stands for; `None` for a node name or an ID.
-fn address_of(member: &str) -> Result<Option<SocketAddr>, Failure> {
+fn address_of(member: &str, family: Family) -> Result<Option<SocketAddr>, Failure> {
     if !member.contains(':') {
         return Ok(None);
     }
     let usage =
         |problem| Failure::Usage(format!("{problem}; name one member by its IP:PORT, node name or ID"));
-    match &servers::parse_list(member).map_err(|error| usage(error.to_string()))?[..] {
+    match &servers::parse_list_for(member, family).map_err(|error| usage(error.to_string()))?[..] {
         [server] => Ok(Some(server.address)),
         several => Err(usage(format!("{member} has {} addresses", several.len()))),
     }

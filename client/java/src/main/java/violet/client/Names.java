@@ -100,6 +100,7 @@ final class Names {
                 }
             }
         }
+        Host.chooseFamily(hosts);
         List<Server> found = Host.serversOf(hosts);
         Set<SocketAddress> old = client.listedAddresses;
         if (!Servers.addresses(found).equals(old)) {

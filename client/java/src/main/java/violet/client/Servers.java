@@ -4,6 +4,7 @@ package violet.client;
 
 import java.io.File;
 import java.io.IOException;
+import java.net.Inet6Address;
 import java.net.InetAddress;
 import java.net.SocketAddress;
 import java.net.UnknownHostException;
@@ -100,7 +101,7 @@ final class Servers {
     /** Splits HOST:PORT and looks the host up. */
     private void add(String name, String entry, String place) {
         int colon = entry.lastIndexOf(':');
-        if (colon < 0) {
+        if (colon < 0 || entry.endsWith("]")) {
             throw wrong(place, "no port; write HOST:PORT");
         }
         String host = entry.substring(0, colon);
@@ -127,6 +128,19 @@ final class Servers {
             parsed.lookUp(resolver);
         } catch (UnknownHostException error) {
             unknown.add(place + ": cannot look up the host");
+        }
+        if (!parsed.isName()) {
+            parsed.servers().forEach(server -> checkUnicast(server.address.getAddress(), place));
+        }
+    }
+
+    /** Refuses an IP address that names no single machine. */
+    private static void checkUnicast(InetAddress ip, String place) {
+        if (ip.isMulticastAddress() || ip.getHostAddress().equals("255.255.255.255")) {
+            throw wrong(place, "a multicast or broadcast address is no server; write the address of one node");
+        }
+        if (ip instanceof Inet6Address && ip.isLinkLocalAddress() && ((Inet6Address) ip).getScopeId() == 0) {
+            throw wrong(place, "a link-local address needs a zone: [ADDRESS%INTERFACE]:PORT");
         }
     }
 

@@ -156,6 +156,7 @@ public final class Violet implements AutoCloseable {
     }
 
     Violet(Options options, List<Host> hosts) {
+        Host.chooseFamily(hosts);
         list(Host.serversOf(hosts));
         hasNames = hosts.stream().anyMatch(Host::isName);
         names = new Names(this, hosts, options.resolver);
