@@ -94,7 +94,7 @@ pub struct Write {
     pub value: usize,
     /// The replicas of its key, in the placement that its client would get.
     pub replicas: Vec<usize>,
-    /// It is a default `load`, which stores a value under its old version, and so replaces no later write.
+    /// It is a default `load`, which replaces no later write, except a removal whose tombstone is collected.
     pub is_reload: bool,
     /// At that load, some member still had a later record of the key, or a copy of a disk did that has been restored since.
     pub is_shadowed: bool,

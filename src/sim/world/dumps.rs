@@ -13,6 +13,7 @@ use violet_base::ids::{MemberId, Version};
 use violet_base::time::Duration;
 use violet_client::members::dump_writer::item_of;
 use violet_wire::bulk::import::{self, NodeStatus, Outcome};
+use violet_wire::bulk::paging::Summary;
 use violet_wire::bulk::questions::{self, Copied, Request};
 use violet_wire::item;
 use violet_wire::{Key, Value};
@@ -25,7 +26,7 @@ const ATTEMPTS_MAX: usize = 80;
 /// A column of the table under "Load" in docs/backup.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadMode {
-    /// Records keep their versions.
+    /// Records keep their versions, but a deleted key is stored just above the collected tombstones.
     Default,
     /// Keys without a value get a new write.
     Missing,
@@ -146,32 +147,63 @@ impl World {
     }
 
     fn read_values(&mut self, via: usize) -> Option<Vec<Dumped>> {
-        let (view, members) = (self.hosts[via].process.as_ref()?.node.view(), self.live_members(via));
         let mut values = Vec::new();
         for name in Vec::from_iter(self.checked.writes.keys().cloned()) {
-            let key = item::key_of(name.as_bytes()).expect("the script has checked the name");
-            let (mut request, mut held) = (Vec::new(), BTreeMap::new());
-            Request::Records(vec![(view.partition_of(key.as_bytes()), key)]).encode(&mut request);
-            for &node in &members {
-                questions::records(&self.ask_as_tool(node, &request)?, |record| {
-                    held.insert(record.version, Dumped::of(&name, record));
-                })?;
-            }
-            values.extend(held.pop_last().and_then(|(_, newest)| newest));
+            values.extend(self.read_records(&name, via)?.pop_last().and_then(|(_, newest)| newest));
         }
         Some(values)
+    }
+
+    /// The live members' records of a key, by version.
+    fn read_records(&mut self, name: &str, via: usize) -> Option<BTreeMap<Version, Option<Dumped>>> {
+        let view = self.hosts[via].process.as_ref()?.node.view();
+        let key = item::key_of(name.as_bytes()).expect("the script has checked the name");
+        let (mut request, mut held) = (Vec::new(), BTreeMap::new());
+        Request::Records(vec![(view.partition_of(key.as_bytes()), key)]).encode(&mut request);
+        for node in self.live_members(via) {
+            questions::records(&self.ask_as_tool(node, &request)?, |record| {
+                held.insert(record.version, Dumped::of(name, record));
+            })?;
+        }
+        Some(held)
     }
 
     /// The records that a mode sends, with their versions.
     fn choose_imports(&mut self, dump: &[Dumped], mode: LoadMode, via: usize) -> Option<Vec<Import>> {
         let time = self.statuses(via)?.values().map(|status| status.time).max()?;
-        let fresh = (mode != LoadMode::Default).then_some(Version { time: time + 1, writer: self.sequence });
+        let fresh = Version { time: time + 1, writer: self.sequence };
         let present = if mode == LoadMode::Missing { self.read_values(via)? } else { Vec::new() };
-        let import = |record: &Dumped| Import {
-            record: Dumped { version: fresh.unwrap_or(record.version), ..record.clone() },
-            outcomes: BTreeMap::new(),
-        };
-        Some(dump.iter().filter(|record| present.iter().all(|it| it.key != record.key)).map(import).collect())
+        let mut collected_until = 0;
+        for node in self.live_members(via) {
+            collected_until =
+                import::collected_until(&self.ask_as_tool(node, &import::STATUS)?).max(collected_until);
+        }
+        let mut imports = Vec::new();
+        for record in dump.iter().filter(|record| present.iter().all(|it| it.key != record.key)) {
+            let mut version = if mode == LoadMode::Default { record.version } else { fresh };
+            if mode == LoadMode::Default && version.time <= collected_until {
+                match self.read_records(&record.name, via)?.pop_last() {
+                    Some((held, _)) if version.time < held.time => continue,
+                    None if self.is_absence_proven(record.partition, via)? => {
+                        version = Version { time: collected_until + 1, writer: version.time };
+                    }
+                    Some(_) | None => {}
+                }
+            }
+            imports.push(Import { record: Dumped { version, ..record.clone() }, outcomes: BTreeMap::new() });
+        }
+        Some(imports)
+    }
+
+    /// Whether no member is down, or a live one has a complete copy of a partition.
+    fn is_absence_proven(&mut self, partition: u16, via: usize) -> Option<bool> {
+        let (view, members) = (self.hosts[via].process.as_ref()?.node.view(), self.live_members(via));
+        let mut is_proven = members.len() == view.members().len();
+        for node in members {
+            let summaries = Summary::decode_all(&self.ask_as_tool(node, &Summary::request(&[partition]))?)?;
+            is_proven |= summaries.first()?.is_complete;
+        }
+        Some(is_proven)
     }
 
     /// Offers each record to all live members, of which its current and previous replicas take it.

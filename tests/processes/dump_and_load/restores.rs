@@ -1,6 +1,7 @@
 //! Which value a key has after a load.
 
-use super::{Nodes, lines};
+use super::{Nodes, Process, lines, wait_until};
+use std::process::Command;
 
 #[test]
 fn the_last_line_of_a_key_wins() {
@@ -66,6 +67,36 @@ fn the_newer_dump_wins_after_a_wipeout() {
         nodes.check("load", second, 0, message);
         assert_eq!(keys.map(|key| nodes.values(key)), [["new"]; 4]);
     }
+}
+
+#[test]
+fn restored_keys_outlive_the_tombstones_in_an_old_directory_and_keep_their_order() {
+    let mut nodes = Nodes::with_data(2, 2, "--hint-keep-s 10");
+    let [old, middle, new] = ["old", "middle", "new"].map(|value| {
+        nodes.check("put-many", &lines(0..10, value), 0, "");
+        nodes.client.put_with_context(b"set", value.as_bytes(), 0, b"").unwrap();
+        nodes.dump()
+    });
+    let keys = Vec::from_iter((0..10).map(|number| format!("k{number}")));
+    nodes.check(&format!("remove-many set {}", keys.join(" ")), "", 0, "");
+    let data = nodes.data.as_ref().unwrap().path().join(nodes.addresses[1].port().to_string());
+    let copy = data.with_extension("copy");
+    nodes.kill(1);
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    nodes.processes[1] = Process::spawn(&mut nodes.serve(nodes.addresses[1]));
+    nodes.spawn();
+    wait_until(|| nodes.check("load", &middle, 0, "").is_empty() && nodes.dump().lines().count() == 13);
+    nodes.check("load", &middle, 0, "0 applied; 11 already up to date");
+    nodes.check("load", &nodes.dump(), 0, "0 applied; 11 already up to date");
+    nodes.check("load", &old, 0, "0 applied; 11 skipped");
+    nodes.check("load", &new, 0, "11 applied");
+
+    nodes.kill(1);
+    std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&copy, &data)).unwrap();
+    nodes.processes[1] = Process::spawn(&mut nodes.serve(nodes.addresses[1]));
+    nodes.spawn();
+    assert_eq!(nodes.dump().matches(r#""value":"new""#).count(), 10);
+    assert_eq!(nodes.values("set"), ["new", "middle", "old"]);
 }
 
 #[test]

@@ -19,9 +19,29 @@ pub const CACHE_MARK: u8 = 2;
 /// Whether a response to [`STATUS`] comes from a node that evicts when it is full.
 #[must_use]
 pub fn is_cache(response: &[u8]) -> bool {
+    after_status(response).first() == Some(&CACHE_MARK)
+}
+
+/// Follows the [`NodeStatus`] of a node that has neither of the other marks, and precedes [`collected_until`].
+const COLLECTED_MARK: u8 = 3;
+
+/// Appends [`collected_until`] to a [`NodeStatus`].
+pub fn push_collected_until(time: u64, out: &mut Vec<u8>) {
+    out.push(COLLECTED_MARK);
+    push_u64(out, time);
+}
+
+/// The version time up to which the cluster has collected tombstones, according to a response to [`STATUS`]. It is no later
+/// than the departure of any absent member. 0 if none was collected, and for caches, strict nodes and nodes of 0.7.0.
+#[must_use]
+pub fn collected_until(response: &[u8]) -> u64 {
+    after_status(response).strip_prefix(&[COLLECTED_MARK]).and_then(|rest| Reader(rest).u64()).unwrap_or(0)
+}
+
+fn after_status(response: &[u8]) -> &[u8] {
     let mut fields = Vec::new();
     NodeStatus::default().encode(&mut fields);
-    response.get(fields.len()) == Some(&CACHE_MARK)
+    response.get(fields.len()..).unwrap_or_default()
 }
 
 /// What a loader needs to know about a node.

@@ -3,6 +3,10 @@
 //! All times up to the end of a short window above the floor are compressed into that window, on a logarithmic scale of
 //! age. A cache evicts by version time, so a hash of the key spreads the records that the scale cannot tell apart.
 //!
+//! A deleted key is rebased in the same way, above the tombstones that the cluster has collected, because an absent member or
+//! an old copy of a data directory may still have its tombstone. Such a floor is a multiple of [`STEP_NANOS`], so a later load
+//! can recover both it and the original time from the version.
+//!
 //! Invariant: the result depends only on the floor, the key and the version, and the versions of a key keep their order. So
 //! a repeated load changes nothing, and the newer of two dumps wins.
 
@@ -18,14 +22,30 @@ const SPREAD_NANOS: u64 = 256;
 /// The length of the window, about 47 ms.
 pub const WINDOW_NANOS: u64 = compress(u64::MAX) + 1;
 const _: () = assert!(WINDOW_NANOS < AHEAD_NANOS_MAX);
+/// About 268 ms. A longer step puts keys further above the tombstones. With a shorter one, more than 1 in 2 billion ordinary
+/// versions would pass for rebased.
+pub const STEP_NANOS: u64 = 1 << 28;
+const _: () = assert!(WINDOW_NANOS < STEP_NANOS);
 /// The largest offset added to a version's writer: expiry adds up to 2^32, and an edited line adds its line number.
 const WRITER_ADDEND_MAX: u64 = 1 << 32;
 
 /// The time up to which some node has dropped all records; 0 if none has.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Floor(pub u64);
 
 impl Floor {
+    /// The floor above the tombstones that were collected up to this time; `None` if this floor covers them.
+    pub fn above_tombstones(self, collected_until: u64) -> Option<Self> {
+        let floor = collected_until.max(self.window_end()).checked_next_multiple_of(STEP_NANOS);
+        floor.filter(|_| self.0 < collected_until).map(Self)
+    }
+
+    /// The floor from [`Self::above_tombstones`] on which a version was rebased, if any.
+    pub fn below(key: &Key, version: Version) -> Option<Self> {
+        let floor = Self(version.time - version.time % STEP_NANOS);
+        (0 < floor.0 && floor.is_rebased(key, version)).then_some(floor)
+    }
+
     /// The latest time of a rebased version.
     pub fn window_end(self) -> u64 {
         if self.0 == 0 { 0 } else { self.0.saturating_add(WINDOW_NANOS) }
@@ -39,11 +59,14 @@ impl Floor {
         Version { time: self.rebased_time(key, version.time), writer: version.time }
     }
 
+    /// The version before it was rebased on this floor, without its writer.
+    pub fn original(self, key: &Key, version: Version) -> Version {
+        if self.is_rebased(key, version) { Version { time: version.writer, writer: 0 } } else { version }
+    }
+
     /// Whether `held` is newer than `written`, and a node may not see that once `written` is rebased.
     pub fn masks_newer(self, key: &Key, written: Version, held: Version) -> bool {
-        let original =
-            if self.is_rebased(key, written) { Version { time: written.writer, writer: 0 } } else { written };
-        original < held && held.time <= self.window_end() && !self.is_rebased(key, held)
+        self.original(key, written) < held && held.time <= self.window_end() && !self.is_rebased(key, held)
     }
 
     fn is_rebased(self, key: &Key, Version { time, writer }: Version) -> bool {
@@ -89,6 +112,19 @@ mod tests {
         }
         assert_eq!(FLOOR.rebase(&key(1), at(end + 1)), at(end + 1));
         assert_eq!([0, 5].map(|time| Floor(0).rebase(&key(1), at(time)).time), [1, 5]);
+    }
+
+    #[test]
+    fn the_floor_above_tombstones_and_the_original_time_can_be_recovered() {
+        assert_eq!([0, FLOOR.0, u64::MAX].map(|time| FLOOR.above_tombstones(time)), [None; 3]);
+        let floor = FLOOR.above_tombstones(FLOOR.0 + 1).unwrap();
+        assert!(FLOOR.window_end() <= floor.0);
+        for time in (0..61).map(|bit| floor.0 - (1 << bit)).chain([1, floor.window_end()]) {
+            let rebased = floor.rebase(&key(time), at(time));
+            assert_eq!(Floor::below(&key(time), rebased), Some(floor));
+            assert_eq!(floor.original(&key(time), rebased).time, time);
+            assert_eq!(Floor::below(&key(time), at(rebased.time)), None);
+        }
     }
 
     #[test]

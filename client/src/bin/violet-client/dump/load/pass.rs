@@ -12,7 +12,9 @@ use super::{Job, check_storable};
 use crate::dump::cluster::Cluster;
 use crate::dump::connection::Trust;
 use crate::dump::expiry::ExpiryClock;
+use crate::dump::floor::Floor;
 use crate::dump::progress::{Progress, grouped};
+use crate::dump::replicate::Survey;
 use crate::dump::tally::{Count, Tally};
 use crate::dump::versions::Versions;
 use crate::dump::{THREADS, chained, has_prefix, replicate};
@@ -153,6 +155,10 @@ impl<'a, 'c> Pass<'a, 'c> {
         if self.job.replace || self.job.missing {
             record.written = None;
         }
+        // A key that an earlier load has restored keeps its original time.
+        record.written = record.written.map(|written| {
+            Floor::below(&record.key, written).map_or(written, |floor| floor.original(&record.key, written))
+        });
         if record.written.is_some_and(|written| self.versions.time < written.time) {
             self.tally.add(Count::Future, 1);
         }
@@ -186,8 +192,8 @@ impl<'a, 'c> Pass<'a, 'c> {
         } else {
             if self.job.missing {
                 self.skip_present(&mut batch)?;
-            } else if !self.versions.was_empty {
-                self.skip_outdated(&mut batch)?;
+            } else {
+                self.revise_versions(&mut batch)?;
             }
             if self.job.has_unique_keys {
                 self.skip_expired(&mut batch)?;
@@ -211,20 +217,31 @@ impl<'a, 'c> Pass<'a, 'c> {
         Ok(())
     }
 
-    /// Drops the records whose rebased version would overwrite a newer one: a write from just after the floor, or one from
-    /// before it on a node that was not wiped.
-    fn skip_outdated(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
-        let (floor, count) = (self.versions.floor, batch.len());
-        let rebased = batch.iter().filter(|entry| entry.version.time <= floor.window_end());
-        let held = replicate::read(self.cluster, &Vec::from_iter(rebased.map(Entry::place)), Trust::Any)?;
-        batch.retain_mut(|entry| match entry.record.written.zip(held.get(&entry.record.key)) {
-            Some((written, held)) if written.time == held.version.time && floor.0 < written.time => {
-                // The cluster has this write under its original version.
-                entry.version = written;
-                true
+    /// Compares the lines that a floor affects with the cluster's records, and drops the outdated ones.
+    fn revise_versions(&self, batch: &mut Vec<Entry>) -> io::Result<()> {
+        let (versions, count) = (self.versions, batch.len());
+        let written_of = |entry: &Entry| entry.record.written.filter(|written| written.time <= versions.time);
+        let dated =
+            Vec::from_iter(batch.iter().filter(|entry| written_of(entry).is_some()).map(Entry::place));
+        let tombstone_floor =
+            if dated.is_empty() { None } else { versions.read_tombstone_floor(self.cluster)? };
+        let Survey { held, unproven } = match tombstone_floor {
+            Some(_) => replicate::survey(self.cluster, &dated)?,
+            None if versions.was_empty => return Ok(()),
+            None => {
+                let rebased = batch.iter().filter(|entry| entry.version.time <= versions.floor.window_end());
+                let keys = Vec::from_iter(rebased.map(Entry::place));
+                Survey { held: replicate::read(self.cluster, &keys, Trust::Any)?, ..Survey::default() }
             }
-            Some((written, held)) => !floor.masks_newer(&entry.record.key, written, held.version),
-            None => true,
+        };
+        batch.retain_mut(|entry| {
+            let Some(written) = written_of(entry) else { return true };
+            let key = &entry.record.key;
+            let if_absent =
+                tombstone_floor.filter(|_| !entry.has_expired && !unproven.contains(&entry.partition));
+            let version = versions.revise(key, written, held.get(key).map(|held| held.version), if_absent);
+            entry.version = version.unwrap_or(entry.version);
+            version.is_some()
         });
         self.tally.add(Count::Newer, (count - batch.len()) as u64);
         Ok(())
