@@ -235,8 +235,14 @@ impl KeyChecker<'_> {
         let may_lose = || read.seen != Seen::Missing && self.history.may_lose_conflict(self.op(write));
         let is_wiped =
             || self.op(write).is_lost_by(read.window().until) && self.is_wiped_between(Some(write), read);
+        let is_cache_miss = || {
+            self.history.is_cache
+                && (&read.action, &read.seen) == (&Action::Get, &Seen::Missing)
+                && self.exemptions.is_unserved(read)
+        };
         self.exemptions
             .of_read(read, self.op(write))
+            .or_else(|| is_cache_miss().then_some(Exemption::CopiesUnavailable))
             .or_else(|| is_wiped().then_some(Exemption::Wipeout))
             .or_else(|| may_lose().then_some(Exemption::LostConflict))
     }

@@ -1,6 +1,7 @@
 //! The state machine of one first-response or quorum read. `ReadOp::decide` is a pure function of the responses.
 //!
-//! Invariant: it never selects a value older than a reported tombstone, and "unknown" never counts as a miss.
+//! Invariant: it never selects a value older than a reported tombstone, and "unknown" counts as a miss only in a cache
+//! during an outage.
 
 use crate::requests::op::Requester;
 use crate::requests::shared::InlineVec;
@@ -30,6 +31,8 @@ pub struct ReadOp {
     pub(super) unreadable: Version,
     /// A complete replica has no value.
     pub(super) has_proven_miss: bool,
+    /// This is a cache, and an outage may keep every replica from answering. A miss then needs no proof.
+    pub(super) prefers_miss: bool,
     pub(super) asked: InlineVec<Asked>,
 }
 
@@ -91,6 +94,24 @@ pub(super) enum Decision {
 
 impl ReadOp {
     pub(super) fn decide(&self) -> Decision {
+        let decision = self.decide_by_proof();
+        if self.prefers_miss && decision == Decision::Wait && self.is_exhausted() {
+            return Decision::NoSuchKey;
+        }
+        decision
+    }
+
+    /// Whether all reachable holders have responded, and no replica has a value.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.asked.iter().all(|asked| match asked.state {
+            AskedState::Missed(_) | AskedState::Unknown => true,
+            AskedState::Hit(version) => !asked.is_replica() || version <= self.removed(),
+            AskedState::Not | AskedState::Waiting(_) | AskedState::Late => false,
+        })
+    }
+
+    #[inline]
+    fn decide_by_proof(&self) -> Decision {
         let of_state =
             |wanted: fn(AskedState) -> bool| self.asked.iter().filter(move |asked| wanted(asked.state));
         let body = |state| matches!(state, AskedState::Waiting(ReadRole::Answer | ReadRole::Return));
@@ -280,6 +301,7 @@ mod tests {
             removed: Version::default(),
             unreadable: Version::default(),
             has_proven_miss: false,
+            prefers_miss: false,
             asked: asked.collect(),
         }
     }
@@ -305,6 +327,25 @@ mod tests {
         check([older, Unknown], expect!["Wait"]);
         check([Unknown, Unknown], expect!["Wait"]);
         check([Hit(at(5)), Unknown], expect!["Ask([m0001])"]);
+    }
+
+    #[test]
+    fn a_cache_misses_once_no_reachable_holder_can_serve_a_value() {
+        let check = |quorum, replicas: &[AskedState], fallbacks: &[AskedState], expected: Expect| {
+            let mut op = ReadOp { prefers_miss: true, ..read_of(quorum, &[replicas, fallbacks].concat()) };
+            op.asked[replicas.len()..].iter_mut().for_each(|asked| asked.current_replica = false);
+            expected.assert_eq(&format!("{:?}", op.decide()));
+        };
+        let miss = Missed(Version::default());
+        check(false, &[], &[], expect!["NoSuchKey"]);
+        check(false, &[], &[miss, Unknown], expect!["NoSuchKey"]);
+        check(false, &[Unknown], &[Hit(at(5))], expect!["NoSuchKey"]);
+        check(false, &[], &[miss, Hit(at(5))], expect!["Ask([m0002])"]);
+        check(false, &[], &[miss, Not], expect!["Ask([m0002])"]);
+        check(false, &[Late], &[miss], expect!["Wait"]);
+        check(false, &[Waiting(ReadRole::Confirm)], &[miss], expect!["Wait"]);
+        check(true, &[], &[miss], expect!["NoSuchKey"]);
+        check(true, &[Hit(at(5))], &[], expect!["Wait"]);
     }
 
     #[test]

@@ -77,6 +77,20 @@ fn only_a_concurrent_read_may_return_the_old_value() {
 }
 
 #[test]
+fn a_cache_may_miss_a_key_only_while_no_replica_serves_it() {
+    let violated = |is_cache, serving: &[usize], seen| {
+        let mut case = written().put(100, 0).request(2_000, 1, Action::Get, seen);
+        (case.0.is_cache, case.0.ops[2].serving) = (is_cache, Some(serving.iter().copied().collect()));
+        case.0.faults.begin_outage(0, OutageKind::Paused, at(1_000));
+        case.violated()
+    };
+    assert_eq!(violated(true, &[0], Seen::Missing), PASSES);
+    assert_eq!(violated(true, &[0, 2], Seen::Missing), STALE);
+    assert_eq!(violated(true, &[0], Seen::Found(0)), STALE);
+    assert_eq!(violated(false, &[0], Seen::Missing), STALE);
+}
+
+#[test]
 fn a_partition_exempts_only_writes_of_the_other_side() {
     let case = |write, via| written().partition_until(2_000).put(write, 1).get(1_500, via, 0);
     assert_eq!(case(1_100, 0).violated(), PASSES);

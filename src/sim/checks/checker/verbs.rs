@@ -106,6 +106,15 @@ impl KeyChecker<'_> {
         self.wipes.iter().any(|wipe| wipe.overlaps(life)).then_some(Exemption::Wipeout)
     }
 
+    /// Whether a cache has answered a read of the round with a miss, while no replica served the key.
+    fn is_cache_miss(&self, round: &Round) -> bool {
+        let mut calls = self.key.calls[round.calls.clone()].iter();
+        let mut serving = round.before.serving.iter().filter(|node| round.after.serving.contains(node));
+        self.history.is_cache
+            && calls.any(|call| call.command == Command::Get && call.answer == Answer::Missing)
+            && serving.all(|node| self.exemptions.is_out_or_suspected(*node, round.window))
+    }
+
     /// The cases of "Conditions and counters" in docs/internals/failure-model.md.
     fn fault_during(&self, round: &Round) -> Option<Exemption> {
         let Round { window, before, after, .. } = round;
@@ -127,6 +136,7 @@ impl KeyChecker<'_> {
             writes.clone().next().map_or(window.since, |(first, _)| self.key.round_of(first).window.since);
         let faults = [
             (is_unavailable(before) || is_unavailable(after), Exemption::CopiesUnavailable),
+            (self.is_cache_miss(round), Exemption::CopiesUnavailable),
             (before.replicas.iter().any(is_frozen), Exemption::VmPause),
             (self.model.is_quorum && before.replicas.iter().any(is_behind), Exemption::SloppyQuorum),
             (

@@ -152,6 +152,8 @@ pub struct Copies {
     pub holders: Vec<usize>,
     /// The key's replicas.
     pub replicas: Vec<usize>,
+    /// Its current or former replicas that are neither syncing nor ejected.
+    pub serving: Vec<usize>,
 }
 
 impl KeyHistory {
@@ -239,6 +241,7 @@ impl Copies {
             version,
             holders: (0..hosts.len()).filter(|node| versions[*node] == version).collect(),
             replicas: list[..count].iter().filter_map(|address| Host::at(hosts, *address)).collect(),
+            serving: (0..hosts.len()).filter(|node| hosts[*node].serves(key)).collect(),
         }
     }
 }

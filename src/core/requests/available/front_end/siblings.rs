@@ -84,11 +84,13 @@ impl SiblingsRead {
         if self.read.asked.iter().any(|asked| waits(asked.state)) {
             return None;
         }
-        if !self.merged.is_empty() || self.is_too_long {
-            return (!self.may_be_old()).then_some(End::Values);
+        let has_values = !self.merged.is_empty() || self.is_too_long;
+        if has_values && !self.may_be_old() {
+            return Some(End::Values);
         }
         // A hit that another holder's tombstone supersedes is a miss.
-        self.read.is_absence_proven().then_some(End::NoSuchKey)
+        let is_absent = !has_values && self.read.is_absence_proven();
+        (is_absent || (self.read.prefers_miss && self.read.is_exhausted())).then_some(End::NoSuchKey)
     }
 
     /// The outcome at a timeout.

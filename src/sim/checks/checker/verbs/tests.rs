@@ -21,7 +21,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
     let mut key = KeyHistory::new("k".into(), kind);
     for calls in calls.chunk_by(|a, b| a.0 == b.0) {
         let (since, round) = (BEGIN + Duration::from_millis(calls[0].0), key.rounds.len());
-        let copies = || Copies { version: None, holders: vec![0, 1], replicas: vec![0, 1] };
+        let copies = || Copies { version: None, holders: vec![0, 1], replicas: vec![0, 1], serving: vec![1] };
         key.rounds.push(Round {
             form: <_>::default(),
             calls: key.calls.len()..key.calls.len() + calls.len(),
@@ -156,4 +156,19 @@ fn a_pause_excuses_two_coordinators_and_a_crash_does_not() {
     assert!(!passes(OutageKind::Down, Strain::Suspected, 2));
     assert!(passes(OutageKind::Paused, Strain::Suspected, 2));
     assert!(!passes(OutageKind::Paused, Strain::Suspected, 1), "both coordinators have the first increment");
+}
+
+#[test]
+fn a_cache_may_miss_an_item_only_while_no_replica_serves_it() {
+    let claim = |is_cache, down, last: (u64, Command, Answer)| {
+        let mut history = History::default();
+        history.is_cache = is_cache;
+        history.faults.begin_outage(down, OutageKind::Down, BEGIN + SECOND);
+        claim_of(&history, Kind::Lasting, &[(0, Set(None), Done), last])
+    };
+    // Only n1 serves the key.
+    assert_eq!(claim(true, 1, (2_000, Get, Missing)), "");
+    assert_eq!(claim(true, 0, (2_000, Get, Missing)), ATOMIC);
+    assert_eq!(claim(false, 1, (2_000, Get, Missing)), ATOMIC);
+    assert_eq!(claim(true, 1, (2_000, Add(None), Done)), ATOMIC);
 }
