@@ -146,6 +146,11 @@ impl Style {
         Self { opcode: header[1], opaque, has_token: number(&header[16..]) != 0 }
     }
 
+    /// Whether the request is a get or a get-and-touch.
+    pub(super) fn is_read(self) -> bool {
+        matches!(kind_of(self.opcode).0, Kind::Get { .. })
+    }
+
     pub(super) fn push(self, header: (u16, u64), parts @ [.., value]: [&[u8]; 3], out: &mut Vec<u8>) {
         self.push_until_value(header, parts, out);
         out.extend_from_slice(value);

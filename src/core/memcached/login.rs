@@ -249,7 +249,7 @@ mod tests {
         let right = (AUTHENTICATE, "PLAIN", "app\0app\0s3 cret");
         assert_eq!(
             check(&[(GET_VERSION, "", ""), (LIST_MECHANISMS, "", ""), right]),
-            "0 1.6.0-violet; 0 PLAIN; 0 Authenticated; accepted"
+            "0 1.6.27; 0 PLAIN; 0 Authenticated; accepted"
         );
         assert_eq!(
             check(&[(AUTHENTICATE, "PLAIN", ""), (CONTINUE, "PLAIN", "\0app\0s3 cret")]),

@@ -59,8 +59,6 @@ pub(super) enum State {
     Merged,
     /// One or more consecutive commands whose formatted replies take this many bytes of the backlog.
     Formatted(usize),
-    /// The same for keys of a `get` that follow one in progress. Their replies are omitted if that one fails.
-    FormattedParts(usize),
     /// The command has its status and encoded reply, and waits for earlier commands.
     Done {
         status: Status,
@@ -121,21 +119,21 @@ impl Slot {
     pub(super) fn waiting(&self) -> Option<&Waiting> {
         match &self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Merged | State::Formatted(_) | State::FormattedParts(_) | State::Done { .. } => None,
+            State::Merged | State::Formatted(_) | State::Done { .. } => None,
         }
     }
 
     pub(super) fn waiting_mut(&mut self) -> Option<&mut Waiting> {
         match &mut self.state {
             State::Waiting(waiting) => Some(waiting),
-            State::Merged | State::Formatted(_) | State::FormattedParts(_) | State::Done { .. } => None,
+            State::Merged | State::Formatted(_) | State::Done { .. } => None,
         }
     }
 
     /// Its memory outside the queue of slots and the arena, including that of an expected large reply.
     pub(super) fn held_bytes(&self) -> usize {
         let state_bytes = match &self.state {
-            State::Formatted(_) | State::FormattedParts(_) => 0,
+            State::Formatted(_) => 0,
             State::Merged => size_of::<Merged>(),
             State::Done { reply, .. } => reply.boxed_bytes(),
             State::Waiting(waiting) => {

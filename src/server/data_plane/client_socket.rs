@@ -191,8 +191,8 @@ impl ClientSocket {
         guard.fail(&if in_handshake { Incident::TlsUnfinished(why) } else { Incident::LoginUnfinished(why) });
     }
 
-    /// Ends the TLS session and the output, and closes the socket.
-    pub(crate) fn close(mut self) {
+    /// Ends the TLS session and the output. The socket can still be read.
+    pub(crate) fn end_output(&mut self) {
         if let Some(session) = self.guard.as_mut().and_then(|guard| guard.layer.session()) {
             session.close(&mut self.stream);
         }

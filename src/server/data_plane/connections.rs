@@ -288,6 +288,9 @@ impl Connections {
         {
             return self.close_locked(entry, socket);
         }
+        if connection.take_end_of_output(now) {
+            client.end_output();
+        }
         let mut deadline = connection.deadline().min(client.deadline());
         let allowance = self.allowance();
         if entry.can_proceed(connection, allowance) {
@@ -329,11 +332,12 @@ impl Connections {
     }
 
     fn close_locked(&self, entry: &Entry, socket: &mut Option<(ClientSocket, Connection)>) {
-        let Some((client, connection)) = socket.take() else { return };
+        let Some((mut client, connection)) = socket.take() else { return };
         if client.is_guarded() {
             self.pending.lock().remove(entry.id);
         }
-        client.close();
+        client.end_output();
+        drop(client);
         self.account(entry, 0);
         self.table.write()[entry.id as usize % (1 << INDEX_BITS)] = None;
         self.count_of(&connection).fetch_sub(1, Relaxed);

@@ -1,6 +1,7 @@
 //! The order, deadlines and progress of a connection, against simulated nodes.
 
 mod delayed_flush;
+mod failed_reads;
 mod large_reads;
 mod leases;
 mod statistics;
@@ -239,7 +240,8 @@ fn a_command_has_one_deadline() {
             let mut world = cluster(settings);
             (1..3).for_each(|node| world.pause(node));
             let (replies, ms) = run(&mut world, input);
-            assert!(replies.contains("timeout") && !replies.contains("END"), "{settings}: {replies}");
+            assert_eq!(replies.contains("timeout"), input.starts_with(b"mg"), "{settings}: {replies}");
+            assert!(!replies.contains("END"), "{settings}: {replies}");
             assert!((3_000..3_100).contains(&ms), "{settings}: {ms} ms for {}", input[..9].escape_ascii());
         }
     }
@@ -256,14 +258,14 @@ fn the_command_after_a_timeout_has_its_own_deadline() {
 #[test]
 fn retries_add_up_to_the_deadline_and_distance_does_not() {
     for (delay, reply, times) in [
-        ("delay=20ms", "END", 4_000..20_000),
-        ("delay=150ms", "END", 30_000..60_000),
-        ("delay=20ms loss=20%", "SERVER_ERROR", 3_000..10_000),
+        ("delay=20ms", "END\r\n", 4_000..20_000),
+        ("delay=150ms", "END\r\n", 30_000..60_000),
+        ("delay=20ms loss=20%", "", 3_000..10_000),
     ] {
         let mut links = quiet();
         links.apply(&Settings::parse_change(delay).unwrap());
         let (replies, ms) = run(&mut cluster_with_links("replicas=1", links), &key_line("get", 20_000));
-        assert!(replies.starts_with(reply) && times.contains(&ms), "{delay}: {replies} after {ms} ms");
+        assert!(replies == reply && times.contains(&ms), "{delay}: {replies} after {ms} ms");
     }
 }
 

@@ -13,7 +13,7 @@ const BACKLOG_BYTES_MAX: usize = 3 * OUTPUT_BYTES_MAX;
 /// The usual length of the reply to a write.
 const STATUS_BYTES: usize = 16;
 
-/// The bytes of all [`State::Formatted`] and [`State::FormattedParts`] slots, in their order.
+/// The bytes of all [`State::Formatted`] slots, in their order.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     bytes: Vec<u8>,
@@ -26,16 +26,17 @@ impl Backlog {
     /// Moves the bytes of the first slot to the output.
     pub(super) fn emit(&mut self, length: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.bytes[self.start..][..length]);
-        self.skip(length);
-    }
-
-    /// Drops the bytes of the first slot.
-    pub(super) fn skip(&mut self, length: usize) {
         self.start += length;
         if self.start == self.bytes.len() {
             self.start = 0;
             if self.is_lent { self.bytes.clear() } else { self.bytes = Vec::new() }
         }
+    }
+
+    /// Drops the bytes of all slots.
+    pub(super) fn clear(&mut self) {
+        self.start = 0;
+        self.bytes.clear();
     }
 
     pub(super) fn held_bytes(&self) -> usize {
@@ -50,22 +51,14 @@ impl Pipeline {
         let is_final =
             matches!(outcome.status, Status::Success | Status::NoSuchKey) && self.encryption.is_none();
         let start = self.backlog.bytes.len();
-        if !is_final || BACKLOG_BYTES_MAX <= start || style == Style::NoReply {
-            return false;
-        }
-        let may_fail = self.may_inherit_failure();
-        if may_fail && !super::is_part(style) {
-            // The end of the command reports the failure.
+        if !is_final || BACKLOG_BYTES_MAX <= start || style == Style::NoReply || self.may_inherit_failure() {
             return false;
         }
         style.format(echo, outcome, &mut self.backlog.bytes);
         let added = self.backlog.bytes.len() - start;
-        match (self.slots.back_mut().map(|slot| &mut slot.state), may_fail) {
-            (Some(State::Formatted(length)), false) | (Some(State::FormattedParts(length)), true) => {
-                *length += added
-            }
-            (_, false) => self.push_slot(style, &[], |_| State::Formatted(added)),
-            (_, true) => self.push_slot(style, &[], |_| State::FormattedParts(added)),
+        match self.slots.back_mut().map(|slot| &mut slot.state) {
+            Some(State::Formatted(length)) => *length += added,
+            _ => self.push_slot(style, &[], |_| State::Formatted(added)),
         }
         true
     }
@@ -74,7 +67,7 @@ impl Pipeline {
     fn may_inherit_failure(&self) -> bool {
         let previous = self.slots.iter().rfind(|slot| slot.style != Style::NoReply);
         previous.map_or(self.failure.is_some(), |slot| {
-            super::is_part(slot.style) && !matches!(slot.state, State::Formatted(_))
+            slot.style == Style::Part && !matches!(slot.state, State::Formatted(_))
         })
     }
 

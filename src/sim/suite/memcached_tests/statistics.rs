@@ -31,6 +31,7 @@ fn every_subcommand_ends_its_list_in_both_protocols() {
         "HD; ERROR; ERROR metadump not allowed",
     );
     for (topic, name, value) in [
+        ("", "server", "violet"),
         ("settings", "maxconns", "77"),
         ("items", "items:1:number", "1"),
         ("slabs", "active_slabs", "0"),
@@ -44,4 +45,11 @@ fn every_subcommand_ends_its_list_in_both_protocols() {
             "{packets:?}"
         );
     }
+}
+
+#[test]
+fn the_version_is_three_numbers_in_both_protocols() {
+    let mut world = cluster("");
+    check(&mut world, 0, "version", "VERSION 1.6.27");
+    assert!(run(&mut world, &packet(0x0b, 0, "")).0.ends_with("\x001.6.27"));
 }
