@@ -33,7 +33,8 @@ impl Client {
     /// context that covers the new value. The raw format cannot carry a version.
     ///
     /// # Errors
-    /// Any [`Error`].
+    /// Any [`Error`]. [`Error::Refused`] has the status [`CONFLICT`](crate::wire::item::CONFLICT) if the key has no room for
+    /// another sibling.
     pub fn put_with_context(
         &mut self,
         key: &[u8],

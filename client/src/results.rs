@@ -114,6 +114,10 @@ impl fmt::Display for Error {
                 write!(f, "no reply from {server} after {attempts} attempts")
             }
             Self::Overloaded(server) => write!(f, "{server} is overloaded or not ready yet"),
+            // Item commands report their conflicts as an `ItemError`.
+            Self::Refused { status: crate::wire::item::CONFLICT, .. } => f.write_str(
+                "the key has no room for another sibling; read its siblings, and write their merge with that context",
+            ),
             Self::Refused { server, status } => write!(f, "{server} answered: {status}"),
             Self::Incomplete(server) => write!(f, "{server} sent an incomplete or malformed reply"),
             Self::Io { source, .. } if self.item_error().is_some() => source.fmt(f),

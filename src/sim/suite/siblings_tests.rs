@@ -209,6 +209,24 @@ fn values_with_one_context_both_stay_until_somebody_has_read_both() {
 }
 
 #[test]
+fn a_full_set_refuses_a_value_and_its_retry_and_drops_none() {
+    for format in [Format::Protobuf, Format::Raw] {
+        let mut cluster = Cluster::new(5, format);
+        let texts: Vec<String> = (0..wire::siblings::SIBLINGS_MAX).map(|number| number.to_string()).collect();
+        texts.iter().rev().for_each(|text| _ = cluster.put(0, b"", text.as_bytes()));
+        let put = Operation::PutWithContext { key: key(), context: context(b""), value: value(b"more") };
+        assert_eq!(cluster.ask(1, put).status, wire::item::CONFLICT);
+        for node in 0..5 {
+            assert_eq!(cluster.send_last(node, put.command()).status, wire::item::CONFLICT, "via n{node}");
+        }
+        cluster.all_say(&texts.iter().map(String::as_str).collect::<Vec<_>>());
+        let (_, seen) = cluster.siblings(2);
+        cluster.put(2, &seen, b"merged");
+        cluster.all_say(&["merged"]);
+    }
+}
+
+#[test]
 fn the_course_commands_see_a_set_as_its_newest_value() {
     let mut cluster = Cluster::new(4, Format::Protobuf);
     let plain = |bytes| Operation::Put { key: key(), value: Value { bytes, version: 7 } };

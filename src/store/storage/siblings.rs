@@ -23,7 +23,7 @@
 //! resurrect the deleted value. [`join`] merges two records.
 //!
 //! **Merging** is a semilattice join, so replicas converge whatever the order and number of merges. Two limits weaken
-//! that, and all replicas apply them alike. *The cap* (16 values, 60,000 bytes) drops the oldest values. They count as
+//! that, and all replicas apply them alike. *The cap* (16 values, 60,000 bytes) refuses a write, but a merge drops the oldest values. They count as
 //! superseded from then on, so a set's history only grows, and replicas that keep exchanging sets converge. *Pruning*
 //! (60 writers) drops the least recently used writers from the version vector, but never the writer of a current value.
 //! A replica that was offline while 60 other writers appeared can then resurrect a superseded value, and merges are no
@@ -230,6 +230,15 @@ pub struct Updated {
     pub dot: Dot,
 }
 
+/// Why [`Siblings::update`] refuses a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refused {
+    /// No server of this cluster can have given out the context, because it is too far in the future.
+    Context,
+    /// The cap would drop a value that the context does not cover.
+    Full,
+}
+
 /// The result of merging two records of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
@@ -311,22 +320,30 @@ impl Siblings {
     }
 
     /// Applies a client's write: `value` replaces the values that `context` covers. `writer` is this process, `time`
-    /// the next reading of its hybrid clock. `None` for a context that no server of this cluster can have given out,
-    /// because it is too far in the future.
+    /// the next reading of its hybrid clock.
+    ///
+    /// # Errors
+    /// See [`Refused`].
     ///
     /// # Panics
     /// As [`Self::from_plain`].
-    #[must_use]
     pub fn update(
         &self,
         context: &CausalContext,
         value: Value<'_>,
         writer: u64,
         time: u64,
-    ) -> Option<Updated> {
+    ) -> Result<Updated, Refused> {
         if !context.is_possible_at(time) {
-            return None;
+            return Err(Refused::Context);
         }
+        let updated = self.add(context, value, writer, time);
+        let is_kept = |dot: &Dot| context.covers(*dot) || updated.siblings.values.contains_key(dot);
+        if self.values.keys().all(is_kept) { Ok(updated) } else { Err(Refused::Full) }
+    }
+
+    /// [`Self::update`] without its checks.
+    fn add(&self, context: &CausalContext, value: Value<'_>, writer: u64, time: u64) -> Updated {
         let mut siblings = self.clone();
         siblings.discard(|dot| context.covers(dot), time);
         for &dot in context.seen.iter().filter(|dot| !self.seen.covers(**dot)) {
@@ -340,7 +357,7 @@ impl Siblings {
         let newest = siblings.values.values().map(|written| written.time).max();
         let time = newest.map_or(time, |newest| time.max(newest.saturating_add(1))).max(self.gone_before);
         siblings.insert(dot, Written::of(value, time));
-        Some(Updated { siblings, dot })
+        Updated { siblings, dot }
     }
 
     /// Removes the replaced values, and marks their writers as used at `now`.

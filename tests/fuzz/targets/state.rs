@@ -55,7 +55,7 @@ fn check_siblings(bytes: &[u8]) -> Option<()> {
 fn check_context(bytes: &[u8]) -> Option<()> {
     let context = CausalContext::decode(bytes)?;
     assert_eq!(encoded(|out| context.encode(out)), bytes);
-    let updated = concurrent_values().update(&context, VALUE, 1, u64::MAX / 2)?;
+    let updated = concurrent_values().update(&context, VALUE, 1, u64::MAX / 2).ok()?;
     assert_encodable(&updated.siblings);
     let next = context.after(updated.dot);
     assert_eq!(CausalContext::decode(&encoded(|out| next.encode(out))), Some(next));

@@ -198,6 +198,7 @@ fn exit_code(error: &Error) -> u8 {
         | Error::ContextLength(_)
         | Error::ValueWithContextLength(_) => EXIT_USAGE,
         Error::TimedOut { .. } | Error::Io { .. } => EXIT_TIMED_OUT,
+        Error::Refused { status: violet_client::wire::item::CONFLICT, .. } => EXIT_CONFLICT,
         Error::Overloaded(_) | Error::Refused { .. } | Error::Incomplete(_) => EXIT_REFUSED,
     }
 }

@@ -12,9 +12,9 @@ use crate::requests::shared::evaluate::{Decision, ItemInputs, evaluate};
 use crate::requests::shared::store::{Decided, Stored, Update, Versioning};
 use violet_base::ids::{Form, Version};
 use violet_base::peer::Write;
-use violet_store::storage::siblings::{CausalContext, Dot};
+use violet_store::storage::siblings::{CausalContext, Dot, Refused};
 use violet_store::storage::{ColdValue, Existing, Meta, Written};
-use violet_wire::item::Command;
+use violet_wire::item::{CONFLICT, Command};
 use violet_wire::{Status, Value};
 
 /// What became of a change.
@@ -26,7 +26,7 @@ pub(super) enum Executed {
         dot: Option<Dot>,
         existed: bool,
     },
-    /// The record with this version has failed the condition of an item command. Zero stands for no record.
+    /// The record with this version has failed the condition of an item command, or has no room for another sibling. Zero stands for no record.
     Failed {
         status: Status,
         seen: Version,
@@ -166,10 +166,15 @@ impl RequestContext {
             }
             let writer = Dot::writer_after(version.writer, losses);
             let (siblings, dot) = match &context {
-                Some(context) => {
-                    let updated = siblings.update(context, value, writer, version.time)?;
-                    (updated.siblings, Some(updated.dot))
-                }
+                Some(context) => match siblings.update(context, value, writer, version.time) {
+                    Ok(updated) => (updated.siblings, Some(updated.dot)),
+                    Err(Refused::Context) => return None,
+                    Err(Refused::Full) => {
+                        let seen = meta.map(|meta| meta.version).unwrap_or_default();
+                        executed = Executed::Failed { status: CONFLICT, seen };
+                        return None;
+                    }
+                },
                 None => (siblings.replaced_by(Version { writer, ..version }, value), None),
             };
             write.version = version;
@@ -185,7 +190,7 @@ impl RequestContext {
             set,
         ) {
             Err(cold) => Executed::Cold(cold),
-            Ok(_) if matches!(executed, Executed::InvalidContext | Executed::Expired) => executed,
+            Ok(_) if !matches!(executed, Executed::StoredSibling { .. }) => executed,
             Ok(Written::NoSpace) => Executed::NoSpace,
             Ok(Written::Stored { .. } | Written::Older { .. }) => {
                 (write.value, write.form) = (Some(Value { bytes: set, version: 0 }), Form::Set);

@@ -11,10 +11,10 @@ fn value(bytes: &[u8]) -> Value<'_> {
     Value { bytes, version: 0 }
 }
 
-/// A set after a write, with the context that its client gets.
+/// A set after a write, with the context that its client gets. Beyond the cap it drops values, as a merge does.
 fn write(set: &Siblings, context: &[u8], bytes: &[u8], writer: u64, time: u64) -> (Siblings, Vec<u8>) {
     let context = CausalContext::decode(context).unwrap();
-    let Updated { siblings, dot } = set.update(&context, value(bytes), writer, time).unwrap();
+    let Updated { siblings, dot } = set.add(&context, value(bytes), writer, time);
     (siblings, context_bytes(&context.after(dot)))
 }
 
@@ -138,10 +138,23 @@ fn contexts_are_checked() {
     bad(&[&read[..], &read[1..]].concat());
     bad(&[&after[..], &read[1..]].concat());
     let far = |counter| CausalContext { own: Some(Dot { writer: 1, counter }), ..Default::default() };
-    assert_eq!(set.update(&far(CONTEXT_AHEAD_NANOS_MAX + 12), value(b"b"), 1, 11), None);
+    assert_eq!(set.update(&far(CONTEXT_AHEAD_NANOS_MAX + 12), value(b"b"), 1, 11), Err(Refused::Context));
     let near = set.update(&far(CONTEXT_AHEAD_NANOS_MAX + 11), value(b"b"), 1, 11).unwrap();
     assert_eq!(near.dot.counter, CONTEXT_AHEAD_NANOS_MAX + 12);
     assert_eq!(texts(&near.siblings), ["b", "a"]);
+}
+
+#[test]
+fn a_write_beyond_the_cap_is_refused_unless_it_replaces_values() {
+    for (bytes, fitting) in [(1, SIBLINGS_MAX), (9_000, 5)] {
+        let (bytes, blind, mut set) = (vec![7; bytes], CausalContext::default(), Siblings::default());
+        for time in 0..fitting as u64 {
+            set = set.update(&blind, value(&bytes), 1, time).unwrap().siblings;
+        }
+        assert_eq!(set.len(), fitting);
+        assert_eq!(set.update(&blind, value(&bytes), 1, 99), Err(Refused::Full));
+        assert_eq!(set.update(&set.context(), value(&bytes), 1, 99).unwrap().siblings.len(), 1);
+    }
 }
 
 #[test]
@@ -194,7 +207,7 @@ fn the_fullest_set_fits_everywhere() {
         context.own = Some(Dot { writer: 5_000 + place, counter: 10 + place });
         // The oldest of the 16 that stay is as long as can be, the others as long as still lets it stay.
         let bytes = vec![place as u8; if place == 14 { VALUE_BYTES_MAX } else { 2_861 }];
-        set = set.update(&context, value(&bytes), 200 + place, 1_000 + place).unwrap().siblings;
+        set = set.add(&context, value(&bytes), 200 + place, 1_000 + place).siblings;
     }
     assert_eq!(set.sizes(), [WRITERS_MAX, SUPERSEDED_MAX, SIBLINGS_MAX]);
     let bytes = encoded(&set);

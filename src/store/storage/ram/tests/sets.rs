@@ -74,8 +74,8 @@ fn sets_are_merged_and_others_replace_what_is_older() {
 fn a_set_as_long_as_it_can_be_is_kept() {
     let (engine, _) = engine(8 << 20);
     let mut set = Siblings::default();
-    for time in 1..20 {
-        set = siblings_of(b"", &[time as u8; 9_900], time, time, &set);
+    for time in 15..20 {
+        set = siblings_of(b"", &[time as u8; 10_000], time, time, &set);
     }
     let mut bytes = Vec::new();
     set.encode(&mut bytes);
