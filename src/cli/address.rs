@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use violet::config::is_named_address;
+use violet_cli_support::machine::is_elsewhere;
 
 /// Parses `IP:PORT` or `NAME:PORT`.
 pub fn parse(text: &str) -> Result<SocketAddr, String> {
@@ -28,7 +29,8 @@ pub fn host_name(text: &str) -> Option<&str> {
 /// Prefers an address of this machine, and then IPv4, as server lists do.
 fn look_up(name: &str) -> Result<SocketAddr, String> {
     let addresses = name.to_socket_addrs().map_err(|error| format!("cannot look up the host: {error}"))?;
-    let is_foreign = |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_err();
+    let is_foreign =
+        |address: &SocketAddr| is_elsewhere(*address) || UdpSocket::bind((address.ip(), 0)).is_err();
     let best = addresses.min_by_key(|address| (is_foreign(address), address.is_ipv6()));
     best.ok_or_else(|| "the host has no address".to_owned())
 }

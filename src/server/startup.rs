@@ -19,13 +19,14 @@ use crate::persistence::data;
 use rand::TryRng;
 use rand::rngs::{SysError, SysRng};
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use violet_base::config::{Config, Durability, ItemConflict, OpenPort, StrictConflict, Values};
 use violet_base::ids::Site;
 use violet_base::peer::greeting::ClusterConfig;
 use violet_base::time::Instant;
+use violet_cli_support::machine::is_elsewhere;
 use violet_client::servers::{self, Family, ServersError};
 use violet_core::node::Boot;
 use violet_core::node::Identity;
@@ -48,6 +49,8 @@ const MEMBERS_MAX: usize = 4_096;
 pub enum BootError {
     #[error("listen: {0} is not reachable by other hosts; set advertise to a specific address")]
     Unspecified(SocketAddr),
+    #[error("{address} cannot be a member's address, because it {problem}; use a plain unicast address")]
+    UnusableAddress { address: SocketAddr, problem: &'static str },
     #[error("advertise: {advertise} is not of the same family as listen {listen}")]
     AdvertiseFamily { advertise: SocketAddr, listen: SocketAddr },
     #[error("listen: {0} is not loopback, so cluster-key-file is needed")]
@@ -239,8 +242,7 @@ pub fn unlisted(config: &Config, members: &[SocketAddr]) -> Option<String> {
 #[must_use]
 pub fn advertises_local_address(config: &Config) -> bool {
     let address = config.address();
-    address == config.listen
-        || (address.port() == config.listen.port() && UdpSocket::bind((address.ip(), 0)).is_ok())
+    address == config.listen || (address.port() == config.listen.port() && !is_elsewhere(address))
 }
 
 /// Whether the cluster runs on the development key.
@@ -261,7 +263,21 @@ fn check_addresses(config: &Config) -> Result<(), BootError> {
     if address.is_ipv4() != config.listen.is_ipv4() {
         return Err(BootError::AdvertiseFamily { advertise: address, listen: config.listen });
     }
-    Ok(())
+    check_member_address(address)
+}
+
+/// Refuses an address that does not mean the same node to every member and client.
+fn check_member_address(address: SocketAddr) -> Result<(), BootError> {
+    let problem = match address {
+        _ if address.ip().is_unspecified() => "is a wildcard",
+        _ if address.ip().is_multicast() => "is multicast",
+        SocketAddr::V4(v4) if v4.ip().is_broadcast() => "is a broadcast address",
+        SocketAddr::V6(v6) if v6.ip().to_ipv4_mapped().is_some() => "is IPv4-mapped",
+        SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => "is link-local",
+        SocketAddr::V6(v6) if v6.scope_id() != 0 => "has a zone",
+        SocketAddr::V4(_) | SocketAddr::V6(_) => return Ok(()),
+    };
+    Err(BootError::UnusableAddress { address, problem })
 }
 
 /// Refuses a node that strangers could use, through an open port or through the development key.
@@ -350,7 +366,7 @@ pub fn listed_at(config: &Config, index: usize) -> Result<SocketAddr, BootError>
     let entries: Vec<_> =
         listed.servers.chunk_by(|a, b| a.name == b.name && a.address != b.address).collect();
     let addresses = entries.get(index).into_iter().copied().flatten().map(|server| server.address);
-    let address = addresses.min_by_key(|address| UdpSocket::bind((address.ip(), 0)).is_err());
+    let address = addresses.min_by_key(|address| is_elsewhere(*address));
     address.ok_or_else(|| BootError::IndexOutOfRange {
         index,
         last: entries.len() - 1,
@@ -385,6 +401,7 @@ fn parse_members(path: &Path, text: &str, own: SocketAddr) -> Result<Listed, Boo
         if server.address.is_ipv4() != is_ipv4 {
             return Err(BootError::MemberFamily { path, server: server.to_string() });
         }
+        check_member_address(server.address)?;
         if members.iter().any(|(address, _)| *address == server.address) {
             return Err(BootError::DuplicateMember { path, server: server.to_string() });
         }
@@ -480,6 +497,17 @@ mod tests {
         assert!(error("127.0.0.1:0", None).starts_with("listen: 127.0.0.1:0 selects an ephemeral port"));
         assert!(error("127.0.0.1:0", Some("127.0.0.1:9")).starts_with("listen: 127.0.0.1:0 selects"));
         assert!(error("127.0.0.1:9", Some("127.0.0.1:0")).starts_with("advertise: 127.0.0.1:0 selects"));
+    }
+
+    #[test]
+    fn addresses_that_peers_cannot_use_are_refused() {
+        for address in
+            ["224.0.0.1:1", "255.255.255.255:1", "[::ffff:127.0.0.1]:1", "[fe80::1%1]:1", "[::1%1]:1"]
+        {
+            let config = Config { listen: address.parse().expect("an address"), ..Config::default() };
+            assert!(matches!(check_addresses(&config), Err(BootError::UnusableAddress { .. })), "{address}");
+        }
+        assert!(matches!(check("0.0.0.0:1"), Err(BootError::UnusableAddress { .. })));
     }
 
     #[test]

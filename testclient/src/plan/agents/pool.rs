@@ -289,10 +289,15 @@ fn connect(name: &str) -> Result<TcpStream> {
     let wrong = |error: &dyn std::fmt::Display| {
         anyhow!("agent {name}: {error}; is `violet-testclient agent --listen {name}` running there?")
     };
-    let mut addresses =
+    let addresses =
         name.to_socket_addrs().map_err(|error| anyhow!("--agents {name}: {error}; expected HOST:PORT"))?;
-    let address = addresses.next().with_context(|| format!("--agents {name}: cannot resolve the host"))?;
-    let stream = TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT).map_err(|error| wrong(&error))?;
+    let mut connected = Err(anyhow!("--agents {name}: cannot resolve the host"));
+    for address in addresses {
+        connected = connected.or_else(|_| {
+            TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT).map_err(|error| wrong(&error))
+        });
+    }
+    let stream = connected?;
     let prepare = || {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
