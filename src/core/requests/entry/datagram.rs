@@ -47,7 +47,7 @@ impl Requests {
             return self.on_encrypted(turn, datagram);
         }
         let admitted;
-        let (datagram, trust) = match self.shared.access.unrestricted() {
+        let (datagram, trust) = match self.shared.access.unrestricted(datagram) {
             Some(trust) => (datagram, trust),
             None => {
                 admitted = self.shared.access.admit(turn.now, datagram, turn.outbox)?;
