@@ -8,18 +8,24 @@
 //! cluster whose data carries versions from the future continues from there at the normal rate.
 //!
 //! Down members still count for the median, so a wrong clock cannot win by outliving them.
+//!
+//! A process clock starts at the system time, and does not follow its later steps. TTLs do: they run on the median of the members'
+//! current system clocks, from which every later process starts too.
 
 use crate::ids::Version;
 use crate::sorted::CompactSort;
 use crate::sync::Mutex;
 use crate::time::{Duration, Instant};
 use crossbeam_utils::CachePadded;
+use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Changes of the offset that are remembered. Dropping one makes [`HybridClock::time_at`] earlier, which only delays GC.
 const STEPS_MAX: usize = 64;
 /// Offset changes below this many nanoseconds are recorded only once they add up to it.
 const STEP_MIN: i64 = 50_000_000;
+/// A change of the system clock below this many nanoseconds may be an error of measurement, and is ignored.
+const SYSTEM_STEP_MIN: u64 = 100_000_000;
 
 /// Assigns versions: later than cluster time and than every version seen, and never the same twice.
 #[derive(Debug, Default)]
@@ -35,27 +41,38 @@ pub struct HybridClock {
     ceiling: AtomicI64,
     /// The offset of the median member clock.
     median: AtomicI64,
-    /// The offset of the median member clock, taking the faster of two middle clocks.
-    upper_median: AtomicI64,
-    /// Whether most members' clocks are known.
+    /// The offset of the median system clock.
+    system_median: AtomicI64,
+    /// The offset of the median system clock, taking the faster of two middle clocks.
+    upper_system_median: AtomicI64,
+    /// Whether most members' system clocks are known.
     is_median_known: AtomicBool,
-    /// The system clock minus the local clock, which does not follow its steps.
-    system_step: AtomicI64,
+    /// A leaf lock.
+    system_step: Mutex<SystemStep>,
+    /// Whether some member's system clock has changed since the medians were computed.
+    has_step_news: AtomicBool,
     offset_max: i64,
     /// Local times and the offset from then on, oldest first. A leaf lock.
     steps: Mutex<Vec<(Instant, i64)>>,
     writer: u64,
 }
 
+/// How far a member's system clock has been stepped since its process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SystemStep {
+    /// How often it has changed.
+    pub serial: u32,
+    /// The system clock minus the process clock.
+    pub nanos: i64,
+}
+
 /// How this node's clock compares with the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockHealth {
-    /// This node's clock minus the median member clock.
+    /// This node's system clock minus the median of the members' system clocks.
     pub offset_ms: i64,
-    /// Whether `offset_ms` is within `max-clock-offset-ms`, and there is no `system_step_ms`.
+    /// Whether `offset_ms` is within `max-clock-offset-ms`.
     pub is_within_limit: bool,
-    /// How far the system clock was stepped since the process started, if that exceeds `max-clock-offset-ms`.
-    pub system_step_ms: Option<i64>,
     /// Cluster time minus the median member clock.
     pub cluster_ahead_ms: i64,
 }
@@ -149,13 +166,12 @@ impl HybridClock {
         offsets.push(0);
         offsets.compact_sort();
         // Of two clocks the slower one wins: cluster time can be advanced later, but never set back.
-        let (median, upper_median) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
+        let median = offsets[(offsets.len() - 1) / 2];
         let reached = if has_joined { &self.offset } else { &self.floor };
         let reference = median.max(reached.load(Ordering::Relaxed));
         let ceiling = median.saturating_add(self.offset_max);
         let offset = offsets.into_iter().filter(|offset| *offset <= ceiling).fold(reference, i64::max);
         self.median.store(median, Ordering::Relaxed);
-        self.upper_median.store(upper_median, Ordering::Relaxed);
         self.ceiling.store(ceiling, Ordering::Relaxed);
         let mut steps = self.steps.lock();
         if !has_joined {
@@ -171,16 +187,20 @@ impl HybridClock {
         }
     }
 
-    /// Records whether the last [`HybridClock::synchronize`] had the clocks of most members.
-    pub fn set_median_known(&self, is_known: bool) {
+    /// Derives the time of TTLs from the offsets of the other members' system clocks. `is_known` if those are most members'.
+    pub fn synchronize_system_time(&self, mut offsets: Vec<i64>, is_known: bool) {
+        offsets.push(self.system_step().nanos);
+        offsets.compact_sort();
+        self.upper_system_median.store(offsets[offsets.len() / 2], Ordering::Relaxed);
+        self.system_median.store(offsets[(offsets.len() - 1) / 2], Ordering::Relaxed);
         self.is_median_known.store(is_known, Ordering::Relaxed);
     }
 
-    /// The time from which a TTL counts: the median member clock. Cluster time may be far ahead of it.
+    /// The time from which a TTL counts: the median system clock. Cluster time may be far from it.
     #[inline]
     #[must_use]
     pub fn time_for_ttl(&self, now: Instant) -> Instant {
-        shifted(now, self.upper_median.load(Ordering::Relaxed))
+        shifted(now, self.upper_system_median.load(Ordering::Relaxed))
     }
 
     /// The time against which expiry is checked, which is no later than [`Self::time_for_ttl`]; `None` while too few
@@ -190,31 +210,55 @@ impl HybridClock {
     pub fn time_for_expiry(&self, now: Instant) -> Option<Instant> {
         self.is_median_known
             .load(Ordering::Relaxed)
-            .then(|| shifted(now, self.median.load(Ordering::Relaxed)))
+            .then(|| shifted(now, self.system_median.load(Ordering::Relaxed)))
     }
 
-    /// How far a clock with this offset is from the median, in milliseconds, if that exceeds `max-clock-offset-ms`.
+    /// How far a system clock with this offset is from the median, in milliseconds, if that exceeds `max-clock-offset-ms`.
     #[must_use]
     pub fn excess_ms(&self, offset: i64) -> Option<i64> {
-        let from_median = offset.saturating_sub(self.median.load(Ordering::Relaxed));
+        let from_median = offset.saturating_sub(self.system_median.load(Ordering::Relaxed));
         (self.offset_max < from_median.saturating_abs()).then_some(from_median / 1_000_000)
     }
 
-    /// Records what the system clock showed at the local time `now`. The next process would start from that.
+    /// Records what the system clock showed at the local time `now`.
     pub fn note_system_time(&self, system: Instant, now: Instant) {
-        self.system_step.store(offset_of(system, now), Ordering::Relaxed);
+        let (nanos, mut step) = (offset_of(system, now), self.system_step.lock());
+        if SYSTEM_STEP_MIN <= nanos.abs_diff(step.nanos) {
+            *step = SystemStep { serial: step.serial.saturating_add(1), nanos };
+            self.note_step_news();
+        }
+    }
+
+    /// The latest step of this node's system clock.
+    #[must_use]
+    pub fn system_step(&self) -> SystemStep {
+        *self.system_step.lock()
+    }
+
+    /// What this node's system clock shows at the local time `now`.
+    #[must_use]
+    pub fn system_time(&self, now: Instant) -> Instant {
+        shifted(now, self.system_step().nanos)
+    }
+
+    /// Records that the system clock of some member has changed.
+    pub fn note_step_news(&self) {
+        self.has_step_news.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Self::note_step_news`] was called since the last call of this.
+    pub fn take_step_news(&self) -> bool {
+        self.has_step_news.load(Ordering::Relaxed) && self.has_step_news.swap(false, Ordering::Acquire)
     }
 
     /// How this node's clock compares with the others.
     #[must_use]
     pub fn health(&self) -> ClockHealth {
         let median_ms = self.median.load(Ordering::Relaxed) / 1_000_000;
-        let step = self.system_step.load(Ordering::Relaxed);
-        let system_step_ms = (self.offset_max < step.saturating_abs()).then_some(step / 1_000_000);
+        let step = self.system_step().nanos;
         ClockHealth {
-            offset_ms: -median_ms,
-            is_within_limit: self.excess_ms(0).is_none() && system_step_ms.is_none(),
-            system_step_ms,
+            offset_ms: step.saturating_sub(self.system_median.load(Ordering::Relaxed)) / 1_000_000,
+            is_within_limit: self.excess_ms(step).is_none(),
             cluster_ahead_ms: self.offset.load(Ordering::Relaxed) / 1_000_000 - median_ms,
         }
     }
@@ -302,12 +346,15 @@ mod tests {
     }
 
     #[test]
-    fn a_step_of_the_system_clock_is_reported_beyond_the_limit_and_until_it_is_undone() {
-        let clock = clock();
-        for (seconds, reported) in [(30, None), (31, Some(31_000)), (-3_600, Some(-3_600_000)), (0, None)] {
-            clock.note_system_time(shifted(NOW, seconds * SECOND), NOW);
-            let health = clock.health();
-            assert_eq!((health.system_step_ms, health.is_within_limit), (reported, reported.is_none()));
+    fn ttls_follow_the_steps_of_most_system_clocks_and_versions_follow_none() {
+        for (own, others, median) in [(3_600, [3_600, 0], 3_600), (3_600, [0, 0], 0), (0, [-60, -60], -60)] {
+            let clock = clock();
+            clock.note_system_time(shifted(NOW, own * SECOND), NOW);
+            clock.synchronize(NOW, vec![0, 0], true);
+            clock.synchronize_system_time(others.map(|seconds| seconds * SECOND).into(), true);
+            let expected = shifted(NOW, median * SECOND);
+            assert_eq!((clock.time_for_ttl(NOW), clock.time_for_expiry(NOW)), (expected, Some(expected)));
+            assert_eq!(clock.health().is_within_limit, own == median);
             assert_eq!(clock.latest(NOW), NOW);
         }
     }

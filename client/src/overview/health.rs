@@ -55,7 +55,6 @@ struct Report {
     clock_offset_ms: Option<i64>,
     clock_within_limit: Option<bool>,
     /// A step of its system clock that exceeds the limit.
-    clock_step_ms: Option<i64>,
     strict: Option<Strict>,
     impairment: Option<Impairment>,
     shedding: Option<shedding::Shedding>,
@@ -310,7 +309,6 @@ impl Report {
             retained_members: stats["retained_members"].as_u64(),
             clock_offset_ms: clock["offset_ms"].as_i64(),
             clock_within_limit: clock["within_limit"].as_bool(),
-            clock_step_ms: clock["system_step_ms"].as_i64(),
             strict: Strict::parse(stats),
             impairment: Impairment::parse(&stats["impairment"]),
         }

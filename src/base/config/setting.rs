@@ -123,7 +123,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "log-requests",
         ],
     ),
-    ("Membership", &["node-id", "bootstrap-expect", "separate-cluster", "after-leave"]),
+    ("Membership", &["node-id", "bootstrap-expect", "separate-cluster", "merge-clusters", "after-leave"]),
     (
         "Access control",
         &[

@@ -6,7 +6,7 @@
 //! Invariant: a scan holds no lock between pages, so any number of threads may run one.
 //!
 //! The version of an expired item's tombstone is just above the item's own. Expiry uses the median of the members'
-//! clocks. A node that does not know the median hides items by its own clock but deletes none, so a wrong clock loses
+//! system clocks. A node that does not know the median hides items by its own clock but deletes none, so a wrong clock loses
 //! nothing. In strict mode a miss is a delete, so the request waits instead.
 
 use super::Replica;

@@ -28,6 +28,8 @@ const ATTEMPTS_MAX: usize = 80;
 pub enum LoadMode {
     /// Records keep their versions, but a deleted key is stored just above the collected tombstones.
     Default,
+    /// The default of a 0.7.0 client: all records keep their versions.
+    Unrebased,
     /// Keys without a value get a new write.
     Missing,
     /// All keys get a new write.
@@ -36,13 +38,18 @@ pub enum LoadMode {
 
 impl LoadMode {
     /// All of them.
-    pub const ALL: [Self; 3] = [Self::Default, Self::Missing, Self::Replace];
+    pub const ALL: [Self; 4] = [Self::Default, Self::Unrebased, Self::Missing, Self::Replace];
+
+    fn is_reload(self) -> bool {
+        matches!(self, Self::Default | Self::Unrebased)
+    }
 
     /// Its name in scripts.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Default => "default",
+            Self::Unrebased => "unrebased",
             Self::Missing => "missing",
             Self::Replace => "replace",
         }
@@ -129,7 +136,7 @@ impl World {
         self.run_for(RETRY_EVERY);
         let mut imports = self.retry(|world| world.choose_imports(dump, mode, via))?;
         for Import { record, .. } in &imports {
-            let (is_reload, replicas) = (mode == LoadMode::Default, self.replicas_of(&record.name, via));
+            let (is_reload, replicas) = (mode.is_reload(), self.replicas_of(&record.name, via));
             self.writes_of(record).push(Write {
                 replicas,
                 is_reload,
@@ -137,7 +144,7 @@ impl World {
             });
         }
         let is_sent = self.retry(|world| world.send_imports(&mut imports, via)).is_some();
-        if is_sent && mode == LoadMode::Default {
+        if is_sent && mode.is_reload() {
             self.note_reloads(&imports);
         }
         let is_done = is_sent && self.await_logs(via).is_some();
@@ -180,7 +187,7 @@ impl World {
         }
         let mut imports = Vec::new();
         for record in dump.iter().filter(|record| present.iter().all(|it| it.key != record.key)) {
-            let mut version = if mode == LoadMode::Default { record.version } else { fresh };
+            let mut version = if mode.is_reload() { record.version } else { fresh };
             if mode == LoadMode::Default && version.time <= collected_until {
                 match self.read_records(&record.name, via)?.pop_last() {
                     Some((held, _)) if version.time < held.time => continue,

@@ -197,6 +197,8 @@ pub struct Host {
     /// What bulk data costs on it.
     pub resources: Resources,
     loading: Option<Loading>,
+    /// Its system clock minus the clock of its current process.
+    system_step_nanos: i64,
     /// A copy of its disk.
     backup: Disk,
     plan: Plan,
@@ -238,6 +240,7 @@ impl Host {
             reclaimed_until: 0,
             is_tcp_blocked: false,
             loading: None,
+            system_step_nanos: 0,
             preemption: Preemption::Never,
             starved_until: None,
             resumed_at: Instant::ZERO,

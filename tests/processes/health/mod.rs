@@ -73,13 +73,14 @@ fn blocked_tcp_is_named_before_any_transfer_needs_it() {
 }
 
 #[test]
-fn a_step_of_the_system_clock_is_named_until_it_is_undone() {
-    let mut cluster = Cluster::new(1, "");
+fn a_wrong_system_clock_is_named_until_it_is_corrected() {
+    let mut cluster = Cluster::new(3, "");
+    (1..3).for_each(|node| cluster.nodes[node] = Some(Process::spawn(&mut cluster.command(node))));
     cluster.nodes[0] = Some(Process::spawn(cluster.command(0).env("CLOCK_STEPPED", cluster.file("step"))));
     cluster.await_healthy();
     cluster.set_fault("step", true);
-    cluster.await_problem("clock-offset", "system clock stepped by +3", "shifts all TTLs");
-    cluster.await_admin(0, "/stats", "the system clock was stepped by +3600 s");
+    cluster.await_problem("clock-offset", " (+3", "Correct the system time");
+    cluster.await_admin(0, "/stats", "is +3600 s from the median");
     cluster.await_admin(0, "/metrics", "\nviolet_clock_within_limit 0\n");
     cluster.set_fault("step", false);
     cluster.await_healthy();

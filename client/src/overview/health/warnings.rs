@@ -216,8 +216,7 @@ impl Health {
     fn data_faults(&self) -> [Rule; 4] {
         let skewed = self.affected(|report| {
             let offset = report.clock_offset_ms.map(|offset| format!(" ({offset:+} ms)"));
-            let step = report.clock_step_ms.map(|step| format!(" (system clock stepped by {step:+} ms)"));
-            (!report.clock_within_limit?).then(|| step.or(offset).unwrap_or_default())
+            (!report.clock_within_limit?).then(|| offset.unwrap_or_default())
         });
         [
             (
@@ -238,13 +237,7 @@ impl Health {
                 self.affected(|report| report.is_disk_full.then(String::new)),
                 "Free disk space, delete keys, raise disk-mib or add nodes.",
             ),
-            (
-                "clock-offset",
-                "clock offset over the limit",
-                skewed,
-                "Correct the system time, and restart the node. If most nodes' clocks were stepped, restarting them \
-                 shifts all TTLs by the step; setting the clock before the start prevents that.",
-            ),
+            ("clock-offset", "clock offset over the limit", skewed, "Correct the system time."),
         ]
     }
 

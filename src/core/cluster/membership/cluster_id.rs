@@ -4,6 +4,7 @@
 //! or by generation. Two processes belong together if their IDs match or one knows the other's generation, as after a
 //! network partition. So do nodes that start separately, if one has the other as a seed and has seen no process
 //! there. A node that dials a dead member and reaches a process that does not know it has found another cluster.
+//! The controller also keeps clusters apart if both hold data.
 //!
 //! A member that has received no ID generates one. Invariant: a member's ID only decreases, so all converge on the
 //! lowest. The high bits of an ID say how the cluster was [founded](Founded).
@@ -124,7 +125,6 @@ impl Membership {
     ) -> bool {
         let mine = self.cluster_tag(address);
         let is_known = start <= mine.start;
-        let knows_me = (self.first_start..=self.foca.identity().generation).contains(&theirs.start);
         let is_unseen_seed = |one: ClusterTag| one.start == 0 && one.is_listed;
         let list_each_other = mine.is_listed && theirs.is_listed;
         // The seeds may be gone permanently. Joining processes that know this address is better than staying alone.
@@ -133,11 +133,28 @@ impl Membership {
         let has_same_id = theirs.cluster != 0 && theirs.cluster == self.cluster;
         has_same_id
             || is_known
-            || knows_me
+            || self.knows_me(theirs)
             || is_unseen_seed(mine)
             || is_unseen_seed(theirs)
             || list_each_other
             || is_alone
+    }
+
+    /// Whether this process and generation `start` at `address`, which sent `theirs`, have each applied gossip about the other.
+    #[must_use]
+    pub fn know_each_other(&self, address: SocketAddr, start: Generation, theirs: ClusterTag) -> bool {
+        self.knows_me(theirs) && start <= self.cluster_tag(address).start
+    }
+
+    /// The latest generation at an address that this process or an earlier one knew as a member; 0 = none.
+    #[must_use]
+    pub fn latest_start_at(&self, address: SocketAddr) -> Generation {
+        let stored = self.stored.values().filter(|name| name.address == address);
+        stored.map(|name| name.generation).fold(self.cluster_tag(address).start, Generation::max)
+    }
+
+    fn knows_me(&self, theirs: ClusterTag) -> bool {
+        (self.first_start..=self.foca.identity().generation).contains(&theirs.start)
     }
 
     fn expects_others(&self) -> bool {

@@ -129,8 +129,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The clock of {{ $labels.instance }} is off, or was stepped, by more than max-clock-offset-ms"
-          description: "Correct the system time, then restart the node. If most nodes' clocks were stepped, restarting them shifts all TTLs by the step; setting the clock before the start prevents that."
+          summary: "The clock of {{ $labels.instance }} is off by more than max-clock-offset-ms"
+          description: "Correct the system time. The node needs no restart."
       - alert: VioletReadOnly
         expr: violet_disk_read_only == 1
         labels:

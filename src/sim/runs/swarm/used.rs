@@ -57,7 +57,8 @@ impl Stage {
     }
 
     fn start_apart(&mut self, group: &[usize], past: Past) {
-        let mut config = Config { memcached_flush: Switch::On, ..self.config.clone() };
+        let mut config =
+            Config { memcached_flush: Switch::On, merge_clusters: Switch::On, ..self.config.clone() };
         if past == Past::Eviction {
             (config.when_full, config.values) = (WhenFull::Evict, Values::Memory);
             shrink_memory(&mut config);
@@ -107,7 +108,8 @@ impl Stage {
         group.iter().filter(|_| restarts).for_each(|node| self.world.stop(*node));
         for &node in group {
             if restarts {
-                self.world.hosts[node].set_config(&self.config);
+                self.world.hosts[node]
+                    .set_config(&Config { merge_clusters: Switch::On, ..self.config.clone() });
                 self.world.join(node, via);
             } else {
                 self.world.add_seed(node, via);

@@ -72,6 +72,8 @@ impl Host {
             if process.control.next_deadline().max(process.controller.ticked_at + TICK_INTERVAL_MIN) <= local
             {
                 process.controller.ticked_at = local;
+                let system = local.as_nanos().saturating_add_signed(self.system_step_nanos);
+                process.node.clock().note_system_time(Instant::from_nanos(system), local);
                 rest = Some(Tick::new(local));
                 done_at = done_at + HANDLE_MAX;
             }

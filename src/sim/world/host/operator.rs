@@ -77,6 +77,11 @@ impl Host {
         self.plan.skew_nanos += nanos;
     }
 
+    /// Steps the system clock. Only the next process starts from the new time.
+    pub fn step_system_clock(&mut self, nanos: i64) {
+        self.system_step_nanos += nanos;
+    }
+
     /// Replaces the settings of its next process, except for the address.
     pub fn set_config(&mut self, config: &Config) {
         self.plan.config = Config { listen: self.address, ..config.clone() };
