@@ -30,7 +30,7 @@ fn requests_for_a_key_are_told_to_who_has_the_clusters_key() {
         let answers = lines.iter_mut().map(|line| line.ask(&question).expect("an answer"));
         answers.map(|answer| serde_json::from_slice(&answer).expect("JSON")).collect()
     };
-    let question = json!({ "fresh": true, "key": "6b", "over_ms": 0 });
+    let question = json!({ "watcher": 2, "fresh": true, "key": "6b", "over_ms": 0 });
     ask(&question);
     let mut client = Client::new(addresses().collect()).expect("a client");
     client.put(b"k", b"value", 0).expect("stored");
@@ -38,7 +38,7 @@ fn requests_for_a_key_are_told_to_who_has_the_clusters_key() {
     assert!(client.get(b"k").expect("an answer").is_some());
     assert!(client.get_many(&[b"k", b"another", b"k", b"k", b"k"]).iter().all(Result::is_ok));
     ask(&json!({ "watcher": 1, "key": "61" }));
-    let answers = ask(&json!({ "key": "6b", "over_ms": 0 }));
+    let answers = ask(&json!({ "watcher": 2, "key": "6b", "over_ms": 0 }));
     let of = |name: &'static str| {
         answers.iter().flat_map(move |answer| answer[name].as_array().into_iter().flatten())
     };
@@ -59,7 +59,7 @@ fn a_failed_item_command_is_traced_under_one_name() {
     crate::fixture::wait_until("item commands", || client.add(b"k", b"1", 0, None).is_ok());
     let cluster_key = key::read(&directory.path().join("cluster.key")).expect("a key");
     let mut line = Line::open(address, &cluster_key).expect("it answers");
-    let question = [&[WATCH], &br#"{"key": "6b", "over_ms": 0}"#[..]].concat();
+    let question = [&[WATCH], &br#"{"watcher": 1, "key": "6b", "over_ms": 0}"#[..]].concat();
     line.ask(&question).expect("an answer");
     assert!(client.add(b"k", b"2", 0, None).is_err() && client.increment(b"absent", 1, None, None).is_err());
     let trace = String::from_utf8(line.ask(&question).expect("an answer")).expect("text");

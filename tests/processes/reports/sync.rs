@@ -19,7 +19,7 @@ fn bulk_requests(layout: u64, partition: u16) -> [Vec<u8>; 3] {
     [
         PageRequest { with_values: true, cursor: 0, ranges: vec![(partition, u32::MAX)] }.encode(),
         load,
-        [&[WATCH][..], br#"{"key":"6b"}"#].concat(),
+        [&[WATCH][..], br#"{"watcher":1,"key":"6b"}"#].concat(),
     ]
 }
 

@@ -103,7 +103,8 @@ impl Node {
 
     pub fn metric(&self, name: &str) -> u64 {
         let (_, metrics) = self.admin().http("/metrics", ADMIN_TOKEN);
-        let value = metrics.lines().find_map(|line| line.strip_prefix(&format!("violet_{name} ")));
+        let series = [format!("violet_{name} "), format!("violet_{name}_total ")];
+        let value = metrics.lines().find_map(|line| series.iter().find_map(|it| line.strip_prefix(it)));
         value.unwrap_or_else(|| panic!("no {name} in {metrics}")).parse().unwrap()
     }
 
