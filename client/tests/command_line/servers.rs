@@ -173,7 +173,8 @@ fn all_servers_are_wiped() {
         assert_eq!(request.operation(), Operation::Wipeout);
         server.answer(&request, Status::Success);
     });
-    let list = "--servers=SERVER,255.255.255.255:9";
+    // The system refuses to send to the broadcast address of the loopback network.
+    let list = "--servers=SERVER,127.255.255.255:9";
     let shown = run(&address, &["--json", list, "--timeout-ms", "60000", "wipeout"], b"");
     script.end();
     let lines: Vec<&str> = shown.lines().collect();
