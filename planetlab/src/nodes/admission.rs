@@ -6,7 +6,7 @@
 //! Deliberately not admitted: a jump host or NAT gateway in front of this machine, because strangers share its address.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Result, ensure};
 use clap::ArgMatches;
@@ -58,9 +58,9 @@ impl Admission {
         check_length(&addresses)?;
 
         let config = setting("config").map(|(_, path)| path.as_str());
-        let targets = serde_json::to_vec(&Vec::from_iter(nodes.values()))?;
+        let targets = Vec::from_iter(addresses.iter().map(ToString::to_string)).join(" ");
         let answers = fleet.on_all(&selected.all(), at_once(matches), |host| {
-            Ok(Answer::parse(&fleet.run(host, &script(host, config), &targets, SHORT_DEADLINE)?.text()))
+            Ok(Answer::parse(&fleet.run(host, &script(host, &targets, config), &[], SHORT_DEADLINE)?.text()))
         });
         let file = local_dir(matches).join(SOURCES_FILE);
         let mut known: BTreeMap<SocketAddr, BTreeSet<IpAddr>> =
@@ -116,16 +116,17 @@ fn check_length(addresses: &BTreeSet<IpAddr>) -> Result<()> {
     Ok(())
 }
 
-/// A script that reads the nodes' addresses, and prints the lines `client ADDRESS`, `source ADDRESS` and `own`.
+/// A script that prints the lines `client ADDRESS`, `source ADDRESS` for the route to each of `targets`, and `own`.
 ///
-/// If the deployed testbed lacks `on-host sources`, the address of the host's sshd stands in. A settings file that
-/// cannot be read here counts as deciding on access, so that it is never overridden.
-fn script(host: &Host, config: Option<&str>) -> String {
+/// It uses no deployed program, so that it works with every release. Without `ip`, the address of the host's sshd stands
+/// in. A settings file that cannot be read here counts as deciding on access, so that it is never overridden.
+fn script(host: &Host, targets: &str, config: Option<&str>) -> String {
     format!(
         r#"D={dir} C={config}
 set -- $SSH_CONNECTION
 echo "client $1"
-"$D/current/violet-testbed" on-host sources "$D" 2>/dev/null || echo "source $3"
+command -v ip >/dev/null || echo "source $3"
+for target in {targets}; do ip route get "$target"; done 2>/dev/null | sed -n 's/.* src \([^ ]*\).*/source \1/p'
 [ -z "$VIOLET_ALLOW_CLIENTS$VIOLET_CLIENT_KEY_FILE" ] || echo own
 case $C in '') exit ;; /*) ;; '~/'*) C=$HOME/${{C#??}} ;; *) C=$D/node/$C ;; esac
 grep -qsE "^[[:space:]]*[\"']?({names})" "$C" || [ $? != 1 ] && echo own
@@ -136,28 +137,14 @@ exit 0"#,
     )
 }
 
-/// The addresses that this machine's routes choose as sources for `targets`. Nothing is sent.
-pub fn sources(targets: &[SocketAddr]) -> BTreeSet<IpAddr> {
-    let source = |target: &SocketAddr| {
-        let any = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
-        socket.connect(target).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    };
-    targets.iter().filter_map(source).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     fn ips(list: &[&str]) -> BTreeSet<IpAddr> {
         list.iter().map(|address| address.parse().unwrap()).collect()
-    }
-
-    #[test]
-    fn a_source_address_need_not_be_the_nodes() {
-        assert_eq!(sources(&["127.0.0.7:4410".parse().unwrap()]), ips(&["127.0.0.1"]));
     }
 
     #[test]
@@ -168,19 +155,19 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_the_subcommand_answers_and_keeps_its_own_access_settings() {
+    fn a_host_reports_its_source_address_and_keeps_its_own_access_settings() {
         let dir = tempfile::tempdir().unwrap();
         let host = Host { dir: dir.path().display().to_string(), ..Host::new("a", "h") };
         files::write(&dir.path().join("node/open.toml"), b"# allow-clients = ''\nreplicas = 2\n").unwrap();
         files::write(&dir.path().join("node/listed.toml"), b"allow-clients = '10.0.0.0/8'\n").unwrap();
         let check = |config, variable| {
             let mut shell = std::process::Command::new("/bin/sh");
-            shell.args(["-c", &script(&host, config)]).env_clear().env("PATH", "/usr/bin:/bin");
-            shell.env("SSH_CONNECTION", "127.0.0.1 9 10.0.0.2 22").env(variable, "set");
+            shell.args(["-c", &script(&host, "127.0.0.7", config)]).env_clear().env("PATH", "/usr/bin:/bin");
+            shell.env("SSH_CONNECTION", "127.0.0.2 9 127.0.0.1 22").env(variable, "set");
             let output = shell.output().unwrap();
             assert!(output.status.success());
             let answer = Answer::parse(&String::from_utf8(output.stdout).unwrap());
-            assert_eq!(answer.addresses, ips(&["127.0.0.1", "10.0.0.2"]));
+            assert_eq!(answer.addresses, ips(&["127.0.0.1", "127.0.0.2"]));
             answer.has_own_access
         };
         assert!(!check(None, "OTHER") && !check(Some("open.toml"), "OTHER"));

@@ -1,10 +1,10 @@
 //! `violet-testbed on-host`: the internal subcommands that the testbed runs on a host over SSH.
 //!
-//! `keep` is the node's supervisor ([`super::keeper`]); the others read JSON, and most print it. Processes are identified by PID
+//! `keep` is the node's supervisor ([`super::keeper`]); the others read and print JSON. Processes are identified by PID
 //! and start time, and never killed by name.
 
 use super::keeper::{Paths, PidFile, Process, keep, write_private};
-use super::{admission, player};
+use super::player;
 use crate::memory;
 use crate::when::now_precisely;
 use anyhow::{Context, Result, bail};
@@ -120,7 +120,6 @@ pub fn command() -> Command {
         .subcommand(Command::new("stop").arg(dir()))
         .subcommand(Command::new("status").arg(dir()))
         .subcommand(Command::new("setup").arg(dir()))
-        .subcommand(Command::new("sources").arg(dir()))
         .subcommand(Command::new("memory").arg(dir()))
         .subcommands(
             ["timeline-begin", "timeline-play", "timeline-end"].map(|name| Command::new(name).arg(dir())),
@@ -148,7 +147,6 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         "stop" => stop(&dir).and_then(|was_there| print(&was_there)),
         "status" => status(&dir).and_then(|status| print(&status)),
         "setup" => super::describe::host(&dir).and_then(|setup| print(&setup)),
-        "sources" => print_sources(),
         "memory" => print(&memory::summary(&Paths::of(&dir).node)),
         "timeline-begin" => player::begin(&dir),
         "timeline-play" => player::play(&dir),
@@ -168,13 +166,6 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
 
 fn print(value: &impl Serialize) -> Result<()> {
     println!("{}", serde_json::to_string(value)?);
-    Ok(())
-}
-
-/// Prints the addresses from which this host sends to the nodes that standard input lists.
-fn print_sources() -> Result<()> {
-    let nodes: Vec<SocketAddr> = serde_json::from_reader(std::io::stdin().lock().take(REQUEST_BYTES_MAX))?;
-    admission::sources(&nodes).iter().for_each(|address| println!("source {address}"));
     Ok(())
 }
 
