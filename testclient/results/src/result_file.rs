@@ -12,8 +12,11 @@ use violet_cli_support::text;
 
 use crate::result::{LAYOUT, RunResult};
 
-/// The size limit for a result file. Parsing takes up to three times the file's size in memory.
+/// The size limit for a result file. A day of load takes half of it, and parsing up to three times the file's size in
+/// memory.
 const BYTES_MAX: usize = 256 << 20;
+/// The size limit for a pipe or device, which must be read to find that it is too long.
+const STREAM_BYTES_MAX: usize = 64 << 20;
 
 /// The fields that identify the format of a file.
 #[derive(Deserialize)]
@@ -30,7 +33,8 @@ struct Head {
 /// # Errors
 /// If the file is unreadable, invalid or of another format version. The message names the file.
 pub fn read(path: &Path) -> Result<RunResult, String> {
-    let text = text::read(path, BYTES_MAX).map_err(|why| format!("cannot read {why}"))?;
+    let bytes_max = if path.is_file() { BYTES_MAX } else { STREAM_BYTES_MAX };
+    let text = text::read(path, bytes_max).map_err(|why| format!("cannot read {why}"))?;
     let of_json = |error: serde_json::Error| format!("{}: {error}", path.display());
     let head: Head = serde_json::from_str(&text).map_err(of_json)?;
     let result = match head.layout {
@@ -103,6 +107,8 @@ mod tests {
         let message = read(&path).err();
         fs::remove_file(&path).unwrap();
         assert!(message.unwrap().ends_with("exceeds the size limit of 256 MiB"));
+        #[cfg(unix)]
+        assert!(read(Path::new("/dev/zero")).err().unwrap().ends_with("exceeds the size limit of 64 MiB"));
     }
 
     #[test]

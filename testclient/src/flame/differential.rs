@@ -3,7 +3,7 @@
 //! There are two graphs, because a stack that only one side has is visible only in that side's graph. The threads of a
 //! pool share one tower, since it is chance which of them takes a job.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use anyhow::Result;
@@ -51,7 +51,7 @@ pub fn draw(comparison: &Comparison, folder: &Path) -> Result<()> {
 
 /// The colour and tooltip of the frame at the end of `path`. The empty path is the whole profile.
 fn paint(comparison: &Comparison, trees: &[Tree; 2], path: &str) -> Paint {
-    let samples = trees.each_ref().map(|tree| tree.at(path).samples);
+    let samples = trees.each_ref().map(|tree| tree.samples(path));
     let verdict = match &comparison.cpu {
         Some(cpu) if path.is_empty() => cpu.verdict(),
         _ => comparison.verdict(samples, trees.each_ref().map(|tree| tree.hidden(path))),
@@ -69,40 +69,53 @@ fn paint(comparison: &Comparison, trees: &[Tree; 2], path: &str) -> Paint {
     Paint { colour: std::array::from_fn(mix), details: format!("{old:.2} to {new:.2} {unit}: {verdict}") }
 }
 
-/// A profile's call tree, with the threads of each pool merged.
-struct Tree {
+/// A profile's call tree, with the threads of each pool merged. It has no entry per call path, because those would take
+/// memory quadratic in the stacks' depth.
+struct Tree<'a> {
     stacks: Stacks,
-    paths: HashMap<String, Subtree>,
+    /// Sorted, so that the stacks below a call path are adjacent.
+    leaves: Vec<Leaf<'a>>,
+    /// The threads of each pool.
+    pools: HashMap<String, HashSet<&'a str>>,
     /// The most samples of one thread that pruning can have removed from a path.
     pruned_max: u64,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Subtree {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Leaf<'a> {
+    /// The stack as it is drawn, with a semicolon after every frame.
+    stack: String,
+    thread: &'a str,
     samples: u64,
-    /// How many threads of the pool have this path.
-    threads: u64,
 }
 
-impl Tree {
-    fn new(side: &Side) -> Self {
-        let mut paths = HashMap::from([(String::new(), Subtree { samples: side.samples, threads: 1 })]);
-        for (path, samples) in side.stacks.by_path() {
-            let subtree = paths.entry(as_drawn(path)).or_default();
-            subtree.samples += samples;
-            subtree.threads += 1;
+impl<'a> Tree<'a> {
+    fn new(side: &Side<'a>) -> Self {
+        let (mut leaves, mut pools) = (Vec::new(), HashMap::<_, HashSet<_>>::new());
+        for (frames, samples) in side.stacks.iter() {
+            pools.entry(as_drawn(frames[0])).or_default().insert(frames[0]);
+            leaves.push(Leaf { stack: as_drawn(&frames.join(";")) + ";", thread: frames[0], samples });
         }
+        leaves.sort_unstable();
         let pruned_max = if side.input.meta.is_some() { side.stacks.kept_samples_min() } else { 0 };
-        Self { stacks: side.stacks.renamed(as_drawn), paths, pruned_max }
+        Self { stacks: side.stacks.renamed(as_drawn), leaves, pools, pruned_max }
     }
 
-    fn at(&self, path: &str) -> Subtree {
-        self.paths.get(path).copied().unwrap_or_default()
+    fn below(&self, path: &str) -> &[Leaf<'a>] {
+        let prefix = if path.is_empty() { String::new() } else { format!("{path};") };
+        let rest = &self.leaves[self.leaves.partition_point(|leaf| leaf.stack < prefix)..];
+        &rest[..rest.partition_point(|leaf| leaf.stack.starts_with(&prefix))]
     }
 
+    fn samples(&self, path: &str) -> u64 {
+        self.below(path).iter().map(|leaf| leaf.samples).sum()
+    }
+
+    /// The most samples that pruning can have removed from a path, in the threads of its pool that lack it.
     fn hidden(&self, path: &str) -> u64 {
-        let pool = self.at(path.split(';').next().unwrap_or_default());
-        pool.threads.max(1).saturating_sub(self.at(path).threads) * self.pruned_max
+        let pool = self.pools.get(path.split(';').next().unwrap_or_default()).map_or(1, HashSet::len);
+        let threads: HashSet<&str> = self.below(path).iter().map(|leaf| leaf.thread).collect();
+        pool.saturating_sub(threads.len()) as u64 * self.pruned_max
     }
 }
 

@@ -56,7 +56,8 @@ impl Stacks {
     /// A line is malformed or too deep, or there are no stacks.
     pub fn parse(text: &str) -> Result<Self> {
         let mut stacks = Self::default();
-        for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
+        for (index, line) in text.lines().map(str::trim_end).enumerate().filter(|(_, line)| !line.is_empty())
+        {
             let parts = line.rsplit_once(' ').filter(|(stack, _)| !stack.is_empty());
             let parsed = parts.and_then(|(stack, count)| Some((stack, count.parse::<u64>().ok()?)));
             let Some((stack, samples)) = parsed else {
@@ -117,7 +118,7 @@ impl Stacks {
     }
 
     /// The inclusive samples of each call path, which is a stack up to one of its frames.
-    pub fn by_path(&self) -> HashMap<&str, u64> {
+    fn by_path(&self) -> HashMap<&str, u64> {
         let mut paths: HashMap<&str, u64> = HashMap::new();
         for (stack, samples) in &self.counts {
             for end in ends(stack) {
@@ -186,6 +187,7 @@ mod tests {
         let text = "v-listener;a;b 3\nv-listener;a;c 1\nv-worker-1;[unknown]_x 4\n";
         let stacks = Stacks::parse(text).expect("stacks");
         assert_eq!(stacks.text(), text);
+        assert_eq!(Stacks::parse(&text.replace('\n', " \n \n")).expect("stacks"), stacks);
         assert_eq!((stacks.samples(), stacks.unknown_share()), (8, 0.5));
         assert_eq!(stacks.by_frame()["a"], Weight { with_callees: 4, alone: 0 });
         assert_eq!(stacks.by_frame()["b"], Weight { with_callees: 3, alone: 3 });
