@@ -302,6 +302,8 @@ mod tests {
         let (admin, node) = start();
         node.metrics().sheet().add(Metric::Answered, 7);
         assert_eq!(get(&admin, "/healthz"), ("HTTP/1.1 200 OK".into(), "ok\n".into()));
+        assert!(!get(&admin, "/metrics").1.contains("\nviolet_answered 7\n"));
+        admin.set_legacy_metrics(true);
         let (status, metrics) = get(&admin, "/metrics");
         assert_eq!(status, "HTTP/1.1 200 OK");
         assert!(metrics.contains(
