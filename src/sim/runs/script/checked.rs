@@ -105,7 +105,7 @@ impl Script {
 
     /// `MODE via NODE`: loads the last dump.
     pub(super) fn load(&mut self, rest: &str) -> Output {
-        const USAGE: &str = "expected 'load default|missing|replace via NODE'";
+        const USAGE: &str = "expected 'load default|unrebased|missing|replace via NODE'";
         let (mode, node) = rest.split_once(" via ").ok_or(USAGE)?;
         let mode = LoadMode::ALL.into_iter().find(|it| it.name() == mode).ok_or(USAGE)?;
         let (node, dump) = (self.node(node)?, self.dump.clone().ok_or("'dump' comes first")?);
