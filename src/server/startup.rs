@@ -53,7 +53,9 @@ pub enum BootError {
     UnusableAddress { address: SocketAddr, problem: &'static str },
     #[error("advertise: {advertise} is not of the same family as listen {listen}")]
     AdvertiseFamily { advertise: SocketAddr, listen: SocketAddr },
-    #[error("listen: {0} is not loopback, so cluster-key-file is needed")]
+    #[error(
+        "listen: {0} is not loopback, so cluster-key-file is needed; create one with 'violet keygen FILE', and give all nodes a copy"
+    )]
     KeyRequired(SocketAddr),
     #[error(
         "{0} needs cluster-key-file, because the development key is public and permits everything; create a key with \
@@ -471,7 +473,7 @@ mod tests {
         assert_eq!(check("127.0.0.1:9", None), Ok(vec!["127.0.0.1:9".parse().expect("an address")]));
         assert!(check("[::1]:9", None).is_ok());
         let error = |listen, advertise| check(listen, advertise).expect_err("not safe");
-        assert!(error("10.0.0.1:9", None).ends_with("is not loopback, so cluster-key-file is needed"));
+        assert!(error("10.0.0.1:9", None).contains("is not loopback, so cluster-key-file is needed"));
         assert!(error("127.0.0.1:9", Some("10.0.0.1:9")).contains("cluster-key-file is needed"));
         assert!(error("0.0.0.0:9", None).ends_with("set advertise to a specific address"));
         assert!(error("127.0.0.1:9", Some("[::1]:9")).contains("same family"));

@@ -189,6 +189,13 @@ impl Control {
         }
         let verdict = verdict(&own, theirs);
         if verdict == Verdict::Merge {
+            let mixes_keys = [own.holdings, theirs.holdings] == [Holdings::Data; 2];
+            if mixes_keys && self.merging.is_requested && !self.merging.has_agreed(now, theirs.cluster) {
+                let text = format!(
+                    "merge-clusters: merging with the cluster of {address}; the last write of each key wins"
+                );
+                outbox.say(Level::Warn, "merge", text);
+            }
             self.merging.agree(now, theirs.cluster);
             self.end_meeting(id, address);
             let mut sends = Vec::new();

@@ -102,7 +102,7 @@ impl Health {
                 "member-down",
                 "members down",
                 absent(State::Down),
-                "Restart them, or check the network. If one is gone for good, run `violet-client forget`.",
+                "Restart them, or check the network and their logs. If one is gone for good, run `violet-client forget`.",
             ),
             (
                 "member-silent",
