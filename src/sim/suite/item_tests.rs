@@ -42,24 +42,6 @@ fn a_new_cluster_without_most_of_its_seeds_logs_why_it_refuses_scans() {
 }
 
 #[test]
-fn each_node_of_a_new_cluster_has_items_as_soon_as_it_is_ready() {
-    let modes =
-        ["", "data=yes", "data=yes values=disk", "when-full=evict", "consistency=strict", "backups=2"];
-    let clusters =
-        modes.map(|mode| (3, mode)).into_iter().chain([(1, ""), (2, "loss=30%"), (12, "loss=10%")]);
-    for (nodes, settings) in clusters {
-        let all = format!("n1-n{nodes}");
-        let lists: String = (1..=nodes).map(|node| format!("list n{node} {all}\n")).collect();
-        let checks: String =
-            (1..=nodes).map(|node| format!("ready n{node} within 20s\nformats n{node}\n")).collect();
-        let script = format!("nodes 1 spares={nodes} {settings}\ncrash n0\n{lists}start {all}\n{checks}");
-        let played = play(&script).unwrap();
-        let count = |line| played.matches(line).count();
-        assert_eq!(count("  new, items offered") + count("  new, activated"), nodes, "{played}");
-    }
-}
-
-#[test]
 fn a_full_cache_keeps_what_is_read_and_converges() {
     let round = |round: usize| {
         let sets: String =

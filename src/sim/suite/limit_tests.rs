@@ -57,8 +57,9 @@ impl Cluster {
     }
 
     pub(super) fn plan(settings: &[(&str, &str)], bugs: Bugs) -> Plan {
-        // Most of these tests read the frames that they capture.
-        let settings = [settings, &[("partitions-log2", "6"), ("peer-encryption", "accept")]].concat();
+        // Most of these tests read the frames that they capture, and run no disk thread.
+        let defaults = [("partitions-log2", "6"), ("peer-encryption", "accept"), ("durability", "buffered")];
+        let settings = [settings, &defaults].concat();
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         let config = Config::load(None, |_| None, flag).unwrap();

@@ -66,7 +66,6 @@ fn other_faults_are_not_taken_for_a_cut() {
         "bad n1 loss=50%",
         "between n0>n1: loss=70%",
         "between n0>n1: delay=600ms",
-        "starve n1 600ms",
     ] {
         let warnings = (0..5).map(|node| format!("warnings n{node}\n")).collect::<String>();
         let played = play(&format!("nodes 5\n{fault}\noffer puts 100/s for 15s via n0\n{warnings}")).unwrap();

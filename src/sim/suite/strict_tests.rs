@@ -56,10 +56,21 @@ fn a_seed_repeats_its_run() {
     assert_eq!(hash(), hash());
 }
 
-/// The scenario's transcript lacks this wrong result, and the bug must produce it.
+/// The scenario's transcript lacks this wrong result, and the bug must produce it. A seed may hide the bug, as when a power cut
+/// happens to spare the unsynced writes, so a few others are tried too.
 pub(super) fn check_shows(bugs: Bugs, scenario: &str, wrong: &str) {
-    let played = play_with(scenario, bugs).expect("every scenario can be played");
-    assert!(played.contains(wrong) && !scenario.contains(wrong), "no {wrong:?} in:\n{played}");
+    let play = |script: &str, bugs| play_with(script, bugs).expect("every scenario can be played");
+    let played = play(scenario, bugs);
+    let shows_with = |seed: u64| {
+        let reseed = |line: &str| match line.starts_with("nodes ") {
+            true => format!("{line} seed={seed}\n"),
+            false => format!("{line}\n"),
+        };
+        let script: String = scenario.lines().map(reseed).collect();
+        play(&script, bugs).contains(wrong) && !play(&script, Bugs::default()).contains(wrong)
+    };
+    assert!(!scenario.contains(wrong), "the transcript has {wrong:?}");
+    assert!(played.contains(wrong) || (2..=12).any(shows_with), "no {wrong:?} in:\n{played}");
 }
 
 /// A test that plays a scenario with one injected bug.

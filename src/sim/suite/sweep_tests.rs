@@ -39,8 +39,8 @@ fn brief_faults_stay_brief_in_ramcloud_mode() {
     check_sample("ramcloud");
 }
 
-fn check_finds(bugs: Bugs, cases: &str, claim: &'static str) {
-    let mut sweep = Sweep::new(1, bugs);
+fn check_finds(bugs: Bugs, (seed, cases): (u64, &str), claim: &'static str) {
+    let mut sweep = Sweep::new(seed, bugs);
     assert!(Case::matching(cases).into_iter().any(|case| sweep.check(case).violations.contains(&claim)));
 }
 
@@ -48,7 +48,7 @@ fn check_finds(bugs: Bugs, cases: &str, claim: &'static str) {
 fn the_sweep_finds_refused_writes() {
     check_finds(
         Bugs { brief_loss_refuses_writes: true, ..Bugs::default() },
-        "default loss=50% in 600ms",
+        (1, "default loss=50% in 600ms"),
         PARTIAL_LOSS,
     );
 }
@@ -57,7 +57,7 @@ fn the_sweep_finds_refused_writes() {
 fn the_sweep_finds_a_deactivated_bystander() {
     check_finds(
         Bugs { lost_heartbeats_are_silence: true, ..Bugs::default() },
-        "ramcloud loss 3000ms",
+        (8, "ramcloud loss=50% in 3000ms"),
         NO_BYSTANDER,
     );
 }

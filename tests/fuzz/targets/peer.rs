@@ -271,6 +271,7 @@ fn check_fragment_order(length: u16, order: &[u8]) -> Option<()> {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
+    let envelope = Envelope { newest: peer::FrameVersions::OWN.newest, ..Envelope::default() };
     let mut seeds = Vec::new();
     let answered = Answered { token: 1, version: VERSION, held: Duration::from_micros(5) };
     for (index, line) in RECORDED.into_iter().flat_map(str::lines).enumerate() {
@@ -282,12 +283,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
             let mut bundle = vec![peer::bundle::MARK];
             (0..2).for_each(|_| peer::bundle::push(&mut bundle, &body));
             seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &bundle].concat());
-            seeds.push(tagged(DATAGRAM, &seal(&Envelope::default(), &body).repeat(2)));
-            seeds.push(tagged(DATAGRAM, &encrypt(&Envelope::default(), &body).repeat(2)));
+            seeds.push(tagged(DATAGRAM, &seal(&envelope, &body).repeat(2)));
+            seeds.push(tagged(DATAGRAM, &encrypt(&envelope, &body).repeat(2)));
         }
     }
     let ping = [0, 15];
-    for frame in [seal(&Envelope::default(), &ping), encrypt(&Envelope::default(), &ping)] {
+    for frame in [seal(&envelope, &ping), encrypt(&envelope, &ping)] {
         let mut body = encoded(|out| push_answered(out, [].into_iter()));
         Message::Relayed { from: MemberId(1), is_search: false, frame: &frame }.encode(&mut body);
         seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());

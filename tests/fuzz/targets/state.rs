@@ -78,7 +78,8 @@ pub fn concurrent_values() -> Siblings {
 
 fn written_by(writers: u64) -> Siblings {
     (1..=writers).fold(Siblings::default(), |set, writer| {
-        set.update(&CausalContext::default(), VALUE, writer, writer).expect("a valid context").siblings
+        let alone = Siblings::default().update(&CausalContext::default(), VALUE, writer, writer);
+        set.merge(&alone.expect("a valid context").siblings)
     })
 }
 

@@ -23,6 +23,9 @@ pub(in crate::replica) fn purge(replica: &Replica, number: usize) {
 }
 
 pub(in crate::replica) fn respond(source: &Replica, request: &[u8]) -> Vec<u8> {
+    if let Some(response) = reconcile::look_up(source, |_| 0, request) {
+        return response;
+    }
     let answer = |request: &[u8], out: &mut Vec<u8>| {
         reconcile::answer(source, |_, _| true, request, out)
             || listing::answer(source, &|_| true, &mut |_, _, _| unreachable!(), request, out)

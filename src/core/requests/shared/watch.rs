@@ -336,12 +336,12 @@ mod tests {
     #[test]
     fn the_hottest_key_stands_out_among_thousands() {
         let watch = Watch::default();
-        let _ = watch.ask(at(1), &json!({ "fresh": true }));
+        let _ = watch.ask(at(1), &json!({ "watcher": 1, "fresh": true }));
         for round in 0..40_000 {
             let key = if round % 3 == 0 { "hot".to_owned() } else { format!("k{}", round % 9_973) };
             watch.on_request(at(2), Duration::ZERO, &key_of(&key), &Action::Get, &CLIENT);
         }
-        let told = watch.ask(at(3), &json!({})).unwrap();
+        let told = watch.ask(at(3), &json!({ "watcher": 1 })).unwrap();
         let reads = |key: &Json| key["reads"].as_u64().expect("a number");
         let hottest = told["hot"].as_array().expect("a list").iter().max_by_key(|key| reads(key));
         let hottest = hottest.expect("some");
@@ -353,7 +353,7 @@ mod tests {
     fn events_are_reported_once_and_the_lease_expires() {
         let watch = Watch::default();
         assert!(!watch.is_on(at(1)));
-        let question = json!({ "over_ms": 5, "key": to_hex(b"k") });
+        let question = json!({ "watcher": 1, "over_ms": 5, "key": to_hex(b"k") });
         let _ = watch.ask(at(1), &question);
         assert!(watch.is_on(at(10_000)) && !watch.is_on(at(30_000)));
         let key = Key::parse(b"k").expect("short enough");
@@ -368,7 +368,7 @@ mod tests {
     #[test]
     fn excess_slow_requests_and_steps_drop_the_oldest() {
         let (watch, key) = (Watch::default(), Key::parse(b"k").unwrap());
-        let question = json!({ "over_ms": 0, "key": to_hex(b"k") });
+        let question = json!({ "watcher": 1, "over_ms": 0, "key": to_hex(b"k") });
         let _ = watch.ask(at(0), &question);
         (0..2_000).for_each(|time| watch.on_answered(at(time), &key, "put", Duration::ZERO, String::new));
         let answer = watch.ask(at(2_000), &question).unwrap();

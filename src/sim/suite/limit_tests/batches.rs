@@ -268,17 +268,18 @@ fn watchers_see_grouped_writes_and_only_a_followed_key_runs_alone() {
     let (keys, node) = (cluster.keys_coordinated_by(0, 64), cluster.node(0));
     let hex: String = keys[5].as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     let poll = || {
-        ["{}", r#"{"over_ms":3}"#, &format!(r#"{{"key":"{hex}"}}"#)].map(|query| {
-            let (request, mut response) =
-                ([&[violet_base::peer::transfer::WATCH], query.as_bytes()].concat(), Vec::new());
-            assert!(node.bulk.answer_bulk(
-                violet_base::ids::MemberId::PROGRAM,
-                &request,
-                &mut |_, _, _| Ok(()),
-                &mut response
-            ));
-            String::from_utf8(response).unwrap()
-        })
+        [r#"{"watcher":1}"#, r#"{"watcher":2,"over_ms":3}"#, &format!(r#"{{"watcher":3,"key":"{hex}"}}"#)]
+            .map(|query| {
+                let (request, mut response) =
+                    ([&[violet_base::peer::transfer::WATCH], query.as_bytes()].concat(), Vec::new());
+                assert!(node.bulk.answer_bulk(
+                    violet_base::ids::MemberId::PROGRAM,
+                    &request,
+                    &mut |_, _, _| Ok(()),
+                    &mut response
+                ));
+                String::from_utf8(response).unwrap()
+            })
     };
     poll();
     let sent = cluster.handle(0, CLIENT, &puts(0, &keys, 10));
