@@ -241,7 +241,10 @@ impl KeyOracle<'_> {
     fn may_be_absent(&self) -> bool {
         let is_undone =
             |removal| self.visible().any(|it| it.is_reload && self.exceptions.is_ordered(removal, it));
-        self.exceptions.may_evict() || self.visible().next().is_none() || !self.last_removals().all(is_undone)
+        self.exceptions.may_evict()
+            || (!self.read.is_final && self.exceptions.may_cache_miss(self.read.window))
+            || self.visible().next().is_none()
+            || !self.last_removals().all(is_undone)
     }
 
     fn may_be_revived(&self, write: &Write) -> bool {
