@@ -46,15 +46,16 @@ impl Requests {
         if EncryptedRequest::claims(datagram.bytes) {
             return self.on_encrypted(turn, datagram);
         }
-        let admitted;
-        let (datagram, trust) = match self.shared.access.unrestricted(datagram) {
-            Some(trust) => (datagram, trust),
-            None => {
-                admitted = self.shared.access.admit(turn.now, datagram, turn.outbox)?;
-                (&admitted.0, admitted.1)
-            }
-        };
-        self.on_admitted(turn, datagram, trust, ReplyTo::Datagram(datagram.from))
+        match self.shared.access.unrestricted(datagram) {
+            Some(trust) => self.on_admitted(turn, datagram, trust, ReplyTo::Datagram(datagram.from)),
+            None => self.on_restricted(turn, datagram),
+        }
+    }
+
+    #[inline(never)]
+    fn on_restricted(&self, turn: &mut Turn<'_>, datagram: &Datagram<'_>) -> Option<NodeRequest> {
+        let (request, trust) = self.shared.access.admit(turn.now, datagram, turn.outbox)?;
+        self.on_admitted(turn, &request, trust, ReplyTo::Datagram(request.from))
     }
 
     /// Refuses a request with another cluster's tag. The refusal only echoes the header, so it needs no access check.
