@@ -147,6 +147,7 @@ metrics! {
         PeerUnencrypted "peer_unencrypted" "frames" "Unencrypted frames that were accepted. It must stay constant before peer-encryption=require."
         RefusedSpace "refused_space" "requests" "Writes refused for lack of memory or disk space."
         RefusedReadOnly "refused_read_only" "requests" "PUTs and REMOVEs refused because the log cannot be written; also counted in refused_space."
+        RefusedMinority "refused_minority" "requests" "Item commands, scans and flushes refused because this node has no majority."
         WritesCoordinated "writes_coordinated" "requests" "PUTs and REMOVEs that this node coordinated."
         GroupedRequests "grouped_requests" "requests" "Requests of batches and memcached pipelines that were executed together. The others took the slower single-request path."
         UngroupedNode "ungrouped_node" "requests" "Batched writes that ran alone because this node was nearly full, overloaded, syncing or stopping, the layout was changing, or batch-execution is split."

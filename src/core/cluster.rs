@@ -11,6 +11,7 @@ pub mod isolation;
 pub mod layout;
 pub mod link;
 pub mod liveness;
+pub mod majority;
 pub mod membership;
 pub mod peer;
 pub mod placement;
@@ -445,19 +446,7 @@ impl ClusterView {
     /// The members that currently handle a partition.
     #[must_use]
     pub fn holders(&self, partition: u16, now: Instant, suspect_after: Duration) -> Holders {
-        self.holders_among(partition, move |member| self.is_available(member, now, suspect_after))
-    }
-
-    /// The holders of a value that needs TCP. A member behind a cut link counts as unavailable.
-    #[cold]
-    pub(crate) fn holders_over_tcp(&self, partition: u16, now: Instant, suspect_after: Duration) -> Holders {
-        self.holders_among(partition, |member| {
-            self.is_available(member, now, suspect_after) && !self.member(member).peer.relay.lacks_tcp()
-        })
-    }
-
-    #[inline(always)]
-    fn holders_among(&self, partition: u16, is_available: impl Fn(u16) -> bool) -> Holders {
+        let is_available = move |member| self.is_available(member, now, suspect_after);
         let list = self.table.preference_list(partition);
         let replicas = self.table.replicas().min(list.len());
         let mut holders = Holders::default();

@@ -23,7 +23,7 @@ use super::{Cluster, Member, State, Strict};
 /// The most characters kept of a member's version string, which is untrusted input.
 const VERSION_CHARS_MAX: usize = 32;
 /// The most characters kept of a reported impairment, or of the reason why a member is not ready.
-const IMPAIRMENT_CHARS_MAX: usize = 200;
+const IMPAIRMENT_CHARS_MAX: usize = 400;
 
 /// The health reports of the members that answered one poll.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -64,6 +64,10 @@ struct Report {
     lacks_statistics: bool,
     has_wan_slow_start: bool,
     unready: Option<String>,
+    /// Why it refuses items, and which absent members its sync and its orphaned partitions wait for.
+    no_majority: Option<String>,
+    awaited: Option<String>,
+    absent_replicas: Option<String>,
     fallbacks: Vec<&'static str>,
     /// It lacks receipts for an absent member, or has pruned values without them.
     prunes_by_contact: bool,
@@ -282,6 +286,9 @@ impl Report {
             lacks_statistics: !memory.is_object(),
             has_wan_slow_start: stats["wan_slow_start"] == true,
             unready: sentence(&stats["unready"]),
+            no_majority: sentence(&stats["no_majority"]),
+            awaited: sentence(&stats["awaited"]),
+            absent_replicas: sentence(&repair["absent_replicas"]),
             fallbacks: fallbacks::parse(stats),
             prunes_by_contact: stats["receipts_missing"] == true
                 || Some(0) < stats["counters"]["values_pruned_by_contact"].as_u64(),

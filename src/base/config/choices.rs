@@ -103,6 +103,13 @@ choices! {
         /// Plaintext is refused.
         Require "require"
     }
+    /// What a node without a majority does with items.
+    MinorityItems {
+        /// It refuses them, and item writes wait until an absent replica must have noticed.
+        Refuse "refuse"
+        /// It serves them from its own side.
+        Serve "serve"
+    }
     /// Whether clients may list key names.
     ScanAccess {
         /// Unless the cluster was founded with `format=1`, or before there were scans.

@@ -243,15 +243,20 @@ fn share_of(view: &ClusterView, one_in: usize) -> usize {
     (view.size() / one_in).max(1)
 }
 
-/// Whether this node should eject itself now.
+/// Whether this node should be ejected now. Of members that have ejected themselves at the same time, the lowest IDs stay out.
 #[must_use]
-pub fn should_be_ejected(view: &ClusterView, now: Instant) -> bool {
+pub fn should_be_ejected(view: &ClusterView, now: Instant, is_ejected: bool) -> bool {
     let members = || (0..).zip(view.members()).filter(|(_, member)| !member.has_left());
     if members().any(|(_, member)| member.state != MemberState::Alive) {
         return false;
     }
     let others = || members().filter(|(index, _)| view.me() != *index);
-    let ejected = others().filter(|(_, member)| member.peer.member_status().ejected).count();
+    let comes_first = |index: u16, peer: &Peer| {
+        !is_ejected || index < view.me() || peer.withdrawn_for().is_some() || peer.member_status().stopping
+    };
+    let ejected = others()
+        .filter(|(index, it)| it.peer.member_status().ejected && comes_first(*index, &it.peer))
+        .count();
     let accusers = others().filter(|(_, member)| member.peer.lateness.accuses_me(now)).count();
     let accusers_min = if members().count() < ACCUSERS_TWO_FROM { 1 } else { 2 };
     ejected < share_of(view, EJECTED_SHARE) && accusers_min <= accusers
@@ -353,18 +358,18 @@ mod tests {
         let view = view(8);
         let lateness = |member: u16| &view.member(member).peer.lateness;
         lateness(1).on_accused(at(0), true);
-        assert!(!should_be_ejected(&view, at(1)), "one alone may be the one that is late");
+        assert!(!should_be_ejected(&view, at(1), false), "one alone may be the one that is late");
         lateness(2).on_accused(at(0), true);
-        assert!(should_be_ejected(&view, at(1)));
-        assert!(!should_be_ejected(&view, at(1_500)), "accusations end");
+        assert!(should_be_ejected(&view, at(1), false));
+        assert!(!should_be_ejected(&view, at(1_500), false), "accusations end");
         lateness(1).on_accused(at(2_000), true);
         lateness(2).on_accused(at(2_000), true);
         lateness(2).on_accused(at(2_001), false);
-        assert!(!should_be_ejected(&view, at(2_002)));
+        assert!(!should_be_ejected(&view, at(2_002), false));
         lateness(2).on_accused(at(2_003), true);
-        assert!(should_be_ejected(&view, at(2_004)));
+        assert!(should_be_ejected(&view, at(2_004), false));
         view.member(5).peer.say(MemberStatus { ejected: true, ..MemberStatus::default() });
-        assert!(!should_be_ejected(&view, at(2_004)), "one at a time");
+        assert!(!should_be_ejected(&view, at(2_004), false), "one at a time");
     }
 
     #[test]

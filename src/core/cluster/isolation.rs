@@ -3,8 +3,8 @@
 //! A paused process sees a gap in its own clock ([`crate::replica::state`]), but an idle, partitioned one sees nothing while
 //! writes bypass it. So each node pings its quiet successors in id order. It is isolated when most are silent:
 //!
-//! - It holds key requests for one ping RTT ([`Review::defer`]) and pings at once. If the partition persists, it serves them
-//!   from its own side, so both sides stay available.
+//! - It holds key requests for one ping RTT ([`Review::defer`]) and pings at once. If the partition persists, it serves plain
+//!   commands from its own side, so both sides stay available. Items have a [guard](crate::replica::state::guard).
 //! - It [marks](super::Peer::mark_lost) the silent members as lost and advertises `MemberStatus::isolated`. A frame from a
 //!   lost member ends the isolation, as does one from a member that is not isolated and so reaches the majority.
 //!
@@ -96,9 +96,8 @@ pub fn review(view: &ClusterView, now: Instant, since: Instant, suspect_after: D
 /// Whether a neighbour has missed a ping, or a member reports that it is isolated.
 #[must_use]
 pub fn is_alarmed(view: &ClusterView, now: Instant, since: Instant, suspect_after: Duration) -> bool {
-    let is_overdue = |member: u16| {
-        let peer = &view.member(member).peer;
-        suspect_after * 5 / 2 + peer.round_trip() < now.since(peer.heard_at().max(since))
+    let is_overdue = |Neighbour { member, contact_at, .. }| {
+        suspect_after * 5 / 2 + view.member(member).peer.round_trip() < now.since(contact_at.max(since))
     };
     let warns = |peer: &super::Peer| {
         (peer.member_status().isolated && now.since(peer.heard_at()) < 3 * suspect_after) || peer.is_lost()
@@ -115,18 +114,33 @@ pub fn review_neighbours(
     since: Instant,
     suspect_after: Duration,
 ) -> Review {
-    let is_due = |member: &u16| {
-        let peer = &view.member(*member).peer;
-        suspect_after * 3 / 2 < now.since(peer.heard_at().max(since))
-            && peer.take_ping(now, LOOK_EVERY + peer.round_trip())
+    let is_due = |it: &Neighbour| {
+        let peer = &view.member(it.member).peer;
+        let due_after = if it.is_successor { suspect_after * 3 / 2 } else { 2 * suspect_after };
+        due_after < now.since(it.contact_at.max(since)) && peer.take_ping(now, LOOK_EVERY + peer.round_trip())
     };
-    Review { ping: neighbours(view).filter(is_due).collect(), ..Review::default() }
+    Review { ping: neighbours(view).filter(is_due).map(|it| it.member).collect(), ..Review::default() }
 }
 
-fn neighbours(view: &ClusterView) -> impl Iterator<Item = u16> {
+/// A member next to this node in ID order.
+struct Neighbour {
+    member: u16,
+    is_successor: bool,
+    /// The last reply of a successor, which also reveals a one-way cut, or the last frame of a predecessor.
+    contact_at: Instant,
+}
+
+fn neighbours(view: &ClusterView) -> impl Iterator<Item = Neighbour> {
     // A neighbour that is marked down has triggered the alarm long before.
     let live = || ring(view).filter(|member| view.is_up(*member));
-    live().take(NEIGHBOURS).chain(live().rev().take(NEIGHBOURS))
+    let side = |is_successor| {
+        move |member| {
+            let peer = &view.member(member).peer;
+            let contact_at = if is_successor { peer.reachability.replied_at() } else { peer.heard_at() };
+            Neighbour { member, is_successor, contact_at }
+        }
+    };
+    live().take(NEIGHBOURS).map(side(true)).chain(live().rev().take(NEIGHBOURS).map(side(false)))
 }
 
 /// The member to ping after a short time without frames. After a clock freeze the last contact seems recent, but peers have

@@ -8,11 +8,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use violet_base::atomics::store_if_changed;
 use violet_base::time::{Duration, Instant};
 
+/// Workers share the time of the last reply, so they write it only once in this many nanoseconds.
+const REPLY_PRECISION: u64 = 2_000_000;
+
 /// Whether this node's frames reach one peer.
 #[derive(Debug, Default)]
 pub struct Reachability {
     /// The time of the first request since its last reply, in nanoseconds; 0 if there is none.
     unanswered_since: AtomicU64,
+    /// See [`Self::replied_at`].
+    replied_at: AtomicU64,
     is_deaf: AtomicBool,
     has_replied: AtomicBool,
 }
@@ -24,13 +29,22 @@ impl Reachability {
         }
     }
 
-    /// The peer has answered a request.
+    /// The peer's answer to a request has arrived at this time.
     #[inline]
-    pub fn on_reply(&self) {
+    pub fn on_reply(&self, at: Instant) {
+        if self.replied_at.load(Ordering::Relaxed) + REPLY_PRECISION < at.as_nanos() {
+            self.replied_at.fetch_max(at.as_nanos(), Ordering::Relaxed);
+        }
         if !self.has_replied() {
             self.has_replied.store(true, Ordering::Relaxed);
         }
         self.reset();
+    }
+
+    /// When the peer last proved that frames pass in both directions.
+    #[must_use]
+    pub fn replied_at(&self) -> Instant {
+        Instant::from_nanos(self.replied_at.load(Ordering::Relaxed))
     }
 
     pub(super) fn on_unreachable(&self) {

@@ -70,7 +70,7 @@ impl CurrentView {
     }
 
     /// [`Self::suspect_after`] without the local queueing delay.
-    pub(super) fn base_timeout(&self) -> Duration {
+    pub(crate) fn base_timeout(&self) -> Duration {
         self.base_timeout
     }
 

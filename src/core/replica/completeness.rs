@@ -5,7 +5,8 @@
 //! - A copy's *origin* is the cluster time at which its line of descent started from nothing. A copy inherits the origin
 //!   of the replicas it was synced from. A key that is absent from it was deleted only if it was written after the origin.
 //!
-//! An orphaned partition is cleared when its earlier replicas return and hand it off, or after 24 times `hint-keep-s`.
+//! An orphaned partition is cleared when its earlier replicas return and hand it off, or are forgotten. Only in a cache does
+//! that also happen after 24 times `hint-keep-s`. A new copy of an orphaned partition inherits the mark.
 //! Origins are rounded up, which errs towards keeping records.
 
 use serde::{Deserialize, Serialize};
@@ -49,9 +50,9 @@ pub struct Orphans {
     /// The partitions.
     pub partitions: PartitionSet,
     /// The IDs of the partitions' earlier replicas that have not returned.
-    missing: Vec<u64>,
+    pub missing: Vec<u64>,
     /// The fewest replicas that any of the partitions had. With fewer missing members than this, each has a replica again.
-    replicas_min: usize,
+    pub replicas_min: usize,
     /// Cluster time of the last addition.
     since: u64,
 }
@@ -142,18 +143,35 @@ impl Completeness {
 
     /// Whether this node saw the partition become orphaned.
     #[must_use]
+    #[inline]
     pub fn is_orphaned(&self, partition: u16) -> bool {
-        self.has_orphans.load(Ordering::Acquire) && self.orphans.lock().partitions.contains(partition)
+        self.has_orphans.load(Ordering::Acquire) && self.lists_orphan(partition)
+    }
+
+    #[cold]
+    fn lists_orphan(&self, partition: u16) -> bool {
+        self.orphans.lock().partitions.contains(partition)
     }
 
     /// Marks a partition as orphaned: only `replicas`, which are all down, had the whole of it.
     pub fn add_orphan(&self, partition: u16, replicas: &[MemberId], cluster_time: u64) {
+        let missing: Vec<u64> = replicas.iter().map(|id| id.0).collect();
+        self.add_orphans(&[partition], (&missing, replicas.len()), cluster_time);
+    }
+
+    /// Marks partitions as orphaned until fewer than `replicas_min` of the `missing` members are still away.
+    pub fn add_orphans(
+        &self,
+        partitions: &[u16],
+        (missing, replicas_min): (&[u64], usize),
+        cluster_time: u64,
+    ) {
         let mut orphans = self.orphans.lock();
-        if orphans.partitions.is_empty() || replicas.len() < orphans.replicas_min {
-            orphans.replicas_min = replicas.len();
+        if orphans.partitions.is_empty() || replicas_min < orphans.replicas_min {
+            orphans.replicas_min = replicas_min;
         }
-        orphans.partitions.extend([partition]);
-        orphans.missing.extend(replicas.iter().map(|id| id.0));
+        orphans.partitions.extend(partitions.iter().copied());
+        orphans.missing.extend(missing);
         orphans.missing.compact_sort();
         orphans.missing.dedup();
         orphans.since = cluster_time;

@@ -22,6 +22,7 @@
 
 pub mod catch_up;
 mod condition;
+pub mod guard;
 mod pauses;
 mod rules;
 mod status;
@@ -49,11 +50,16 @@ use violet_base::sorted::VecSet;
 use violet_base::sync::Mutex;
 use violet_base::time::{Duration, Instant};
 
+/// A sync that waits for a member says so more often than this.
+const AWAITED_TTL: Duration = Duration::from_secs(1);
+
 const _: () = assert!(AtomicCell::<Condition>::is_lock_free());
 
 /// The state of this node's copy of every partition. The request path reads it without a lock.
 #[derive(Debug)]
 pub struct ReplicaStates {
+    /// Whether items may be answered.
+    pub guard: guard::Guard,
     condition: AtomicCell<Condition>,
     /// By partition: why it must be compared with the other replicas before it is served.
     syncing: Box<[AtomicCell<Option<SyncReason>>]>,
@@ -87,6 +93,10 @@ struct History {
     restored: Option<(Instant, Instant)>,
     /// Partitions that were synced while none of their earlier replicas was reachable.
     orphans: VecSet<u16>,
+    /// See [`ReplicaStates::served_until`].
+    served_until: Instant,
+    /// When each absent member last kept a sync from ending.
+    awaited: BTreeMap<MemberId, Instant>,
 }
 
 /// One pause, or several without a completed catch-up between them.
@@ -106,6 +116,7 @@ impl ReplicaStates {
     #[must_use]
     pub fn new(partitions: u16, fence_after: Duration, now: Instant) -> Self {
         Self {
+            guard: guard::Guard::default(),
             condition: Condition::START.into(),
             syncing: (0..partitions).map(|_| Condition::START.fence.into()).collect(),
             fenced_at: now.as_nanos().into(),
@@ -122,6 +133,8 @@ impl ReplicaStates {
                 missed_write_at: BTreeMap::new(),
                 restored: None,
                 orphans: VecSet::new(),
+                served_until: Instant::ZERO,
+                awaited: BTreeMap::new(),
             }),
         }
     }
@@ -308,6 +321,17 @@ impl ReplicaStates {
     pub fn note_orphan(&self, partition: u16) {
         self.history.lock().orphans.insert(partition);
     }
+
+    /// See [`Self::served_until`].
+    pub fn note_served_until(&self, time: Instant) {
+        let mut history = self.history.lock();
+        history.served_until = history.served_until.max(time);
+    }
+
+    /// A sync waits for this member, which may have newer data on its disk.
+    fn note_awaited(&self, now: Instant, member: MemberId) {
+        self.history.lock().awaited.insert(member, now);
+    }
 }
 
 /// Queries.
@@ -335,6 +359,20 @@ impl ReplicaStates {
     #[must_use]
     pub fn is_orphan(&self, partition: u16) -> bool {
         self.history.lock().orphans.contains(&partition)
+    }
+
+    /// The last time at which this process served all its partitions without being outnumbered.
+    #[must_use]
+    pub fn served_until(&self) -> Instant {
+        self.history.lock().served_until
+    }
+
+    /// The absent members that a sync waits for.
+    #[must_use]
+    pub fn awaited(&self, now: Instant) -> Vec<MemberId> {
+        let mut history = self.history.lock();
+        history.awaited.retain(|_, at| now.since(*at) < AWAITED_TTL);
+        history.awaited.keys().copied().collect()
     }
 
     /// The number of fences so far, counting the start.

@@ -61,6 +61,8 @@ pub struct Model {
     pub nodes: usize,
     /// Both `write-rule` and `read-rule` are `quorum`.
     pub is_quorum: bool,
+    /// The settings and releases of all nodes give items their guard.
+    pub has_guard: bool,
     /// The longest RTT.
     pub round_trip: Duration,
     /// A minority fences itself after a partition that is longer than this.

@@ -21,6 +21,7 @@ mod limit_tests;
 mod member_list_tests;
 mod memcached_tests;
 mod overview_tests;
+mod partition_tests;
 mod receipt_tests;
 mod relay_tests;
 mod retention_tests;

@@ -79,12 +79,24 @@ impl Health {
     }
 
     /// Members, disks and links that do not work.
-    fn faults(&self) -> [Rule; 7] {
+    fn faults(&self) -> [Rule; 9] {
         let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
         let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
         let cause = self.reports.values().find_map(|report| Some(report.impairment.as_ref()?.cause.as_str()));
         let blocked: BTreeSet<_> = self.reports.values().flat_map(|report| &report.tcp_unreachable).collect();
         [
+            (
+                "no-majority",
+                "items are refused on",
+                self.affected(|report| Some(format!(" ({})", report.no_majority.as_ref()?))),
+                "Start the missing members or repair the network. If they are gone for good, run `violet-client forget` for each.",
+            ),
+            (
+                "member-awaited",
+                "reads wait for absent replicas that may have newer data on",
+                self.affected(|report| Some(format!(" ({})", report.awaited.as_ref()?))),
+                "Start the missing members, or run `violet-client forget` for each that is gone for good. The wait also ends after await-members-s.",
+            ),
             (
                 "link-cut",
                 "UDP does not pass between",
@@ -261,7 +273,13 @@ impl Health {
         let full_text =
             if has_values_on_disk { "memory or disk-mib nearly full" } else { "memory nearly full" };
         let unready = self.affected(|report| {
-            Some(format!(" ({})", report.unready.as_ref().filter(|_| report.impairment.is_none())?))
+            Some(format!(
+                " ({})",
+                report
+                    .unready
+                    .as_ref()
+                    .filter(|_| report.impairment.is_none() && report.no_majority.is_none())?
+            ))
         });
         [
             (
@@ -279,9 +297,14 @@ impl Health {
             (
                 "orphaned",
                 "orphaned partitions (all replicas lost)",
-                positive(self.orphaned_partitions()),
-                "Restart their members, with their data directories if they have any. If the data is gone, forget those \
-                 members, and restore a backup if you need the keys.",
+                positive(self.orphaned_partitions()).map(|count| {
+                    match self.reports.values().find_map(|report| report.absent_replicas.as_ref()) {
+                        Some(members) => format!("{count} (missing: {members})"),
+                        None => count,
+                    }
+                }),
+                "Restart their members, with their data directories if they have any. If the data is gone, run \
+                 `violet-client forget` for each, and restore a backup if you need the keys.",
             ),
             (
                 "under-replicated",

@@ -1,7 +1,7 @@
 //! Describes a message with a value of more than one packet, which a link may queue for its stream.
 
 use std::hash::{Hash, Hasher};
-use violet_base::ids::{Token, Version};
+use violet_base::ids::{MemberId, Token, Version};
 use violet_base::metrics::traffic::FrameKind;
 use violet_base::peer::Message;
 use violet_base::peer::stream::Class;
@@ -34,6 +34,11 @@ impl PayloadId {
     #[must_use]
     pub fn of_write(token: Token, version: Version) -> Self {
         Self::of(("write", token, version.time, version.writer))
+    }
+
+    /// The ID on the stream to a relay, which may carry the same message for itself.
+    pub(super) fn relayed_to(self, member: MemberId) -> Self {
+        Self::of(("relayed", self.0, member.0))
     }
 
     /// The ID of a [`Message::Hint`].

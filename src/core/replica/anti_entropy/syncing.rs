@@ -7,7 +7,7 @@
 use super::{Item, Local, State, status_of};
 use crate::cluster::Turn;
 use crate::replica::state::sync_guard::Source;
-use violet_base::time::{Duration, Instant};
+use violet_base::time::Duration;
 
 /// The longest wait for all members to adopt the layout.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
@@ -108,7 +108,8 @@ impl State {
         );
         let earlier = || turn.view.oldest_replicas(partition).iter().map(|index| turn.view.member(*index));
         // A listed member that never started had no data.
-        if is_orphan && earlier().any(|member| Instant::ZERO < member.peer.heard_at() && !member.has_left()) {
+        if is_orphan && earlier().any(|member| member.peer.addressed_generation() != 0 && !member.has_left())
+        {
             completeness.add_orphan(partition, &earlier().map(|member| member.id).collect::<Vec<_>>(), now);
         }
     }

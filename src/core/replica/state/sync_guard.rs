@@ -54,8 +54,22 @@ impl Rules {
         }
         let is_current = |replica: u16| view.replicas_of(partition).contains(&replica);
         let in_sync = || reachable().filter(|replica| source(*replica).is_in_sync);
-        let newer_may_be_on_disk = in_sync().next().is_none()
-            && view.other_replicas(partition).any(|replica| self.is_awaited(turn, replica));
+        // A member that this copy was served without has no newer data than the copy.
+        let was_replica = view.is_settled() || view.oldest_replicas(partition).contains(&view.me());
+        let was_served_without = |replica: u16| {
+            was_replica
+                && view.member(replica).peer.missed_since().is_some_and(|at| at < self.states.served_until())
+        };
+        let mut newer_may_be_on_disk = false;
+        if in_sync().next().is_none() {
+            for replica in view
+                .other_replicas(partition)
+                .filter(|it| self.is_awaited(turn, *it) && !was_served_without(*it))
+            {
+                self.states.note_awaited(turn.now, view.member(replica).id);
+                newer_may_be_on_disk = true;
+            }
+        }
         // Ending the sync would release the only complete copy.
         let only_former_has_all = !view.oldest_replicas(partition).contains(&view.me())
             && reachable().any(|replica| !is_current(replica) && source(replica).has_uncopied)

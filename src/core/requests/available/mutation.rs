@@ -45,17 +45,6 @@ impl Mutation<'_> {
         };
         self.holders.iter().position(|it| it.member == turn.view.me() || may_lead(it.member)).unwrap_or(0)
     }
-
-    /// The first replica from `leader` on that is behind no cut link, or else `leader`.
-    #[cold]
-    pub(crate) fn place_over_tcp(&self, turn: &Turn<'_>, leader: usize) -> usize {
-        let is_direct = |place: &usize| {
-            let holder = &self.holders[*place];
-            (*place == leader || holder.current_replica)
-                && !turn.view.member(holder.member).peer.relay.lacks_tcp()
-        };
-        (leader..self.holders.len()).find(is_direct).unwrap_or(leader)
-    }
 }
 
 /// An order-independent checksum, with which two members compare their sets of holders.

@@ -72,6 +72,12 @@ pub(crate) enum ReplyShape {
 }
 
 impl Requester {
+    /// Whether the request is an item command.
+    #[inline]
+    pub(crate) fn is_item(&self) -> bool {
+        self.shape == ReplyShape::Item
+    }
+
     /// The sender of a request that changes nothing.
     #[inline]
     pub(crate) fn new(route: ReplyRoute, format: Format, id: MessageId) -> Self {

@@ -51,6 +51,7 @@ impl Case {
         let model = Model {
             nodes: 3,
             is_quorum: false,
+            has_guard: false,
             round_trip: Duration::ZERO,
             isolation_noticed_after: Duration::from_millis(1_800),
             recovered_by: Instant::FAR,

@@ -146,7 +146,21 @@ impl KeyChecker<'_> {
                 Exemption::TwoCoordinators,
             ),
         ];
-        let fault = faults.into_iter().find_map(|(applies, exemption)| applies.then_some(exemption));
-        self.exemptions.of_division(*window).or(fault)
+        let mut faults = faults.into_iter().filter_map(|(applies, exemption)| applies.then_some(exemption));
+        if self.is_guarded(round) {
+            return self
+                .exemptions
+                .of_separation(*window)
+                .or(faults.find(|it| *it != Exemption::TwoCoordinators));
+        }
+        self.exemptions.of_division(*window).or(faults.next())
+    }
+
+    /// Whether the guard keeps a round right through network partitions, cut links and paused coordinators.
+    fn is_guarded(&self, round: &Round) -> bool {
+        self.model.has_guard
+            && self.key.kind != Kind::Siblings
+            && 3 <= round.before.members.min(round.after.members)
+            && !self.history.faults.defeats_guard(round.window, self.model.nodes)
     }
 }

@@ -7,7 +7,7 @@ use super::{REST_WITHIN, Stage};
 use crate::checks::convergence;
 use crate::faults::fault_log::Window;
 use crate::world::host::Host;
-use violet_base::config::{Config, Switch, Values, WhenFull};
+use violet_base::config::{Config, MinorityItems, Switch, Values, WhenFull};
 use violet_base::time::{Duration, Instant};
 use violet_client::wire;
 use violet_wire::{Format, MessageId, Operation, Request};
@@ -61,6 +61,7 @@ impl Stage {
             Config { memcached_flush: Switch::On, merge_clusters: Switch::On, ..self.config.clone() };
         if past == Past::Eviction {
             (config.when_full, config.values) = (WhenFull::Evict, Values::Memory);
+            config.minority_items = MinorityItems::Serve;
             shrink_memory(&mut config);
         }
         let seeds: Vec<_> = group.iter().map(|node| self.world.hosts[*node].address).collect();

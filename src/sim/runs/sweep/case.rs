@@ -9,6 +9,8 @@ use violet_base::time::Duration;
 pub(super) const NODES: usize = 4;
 /// The member that has the fault, unless all have it.
 const VICTIM: usize = 1;
+/// The member that is dead in some cases.
+const DEAD: usize = NODES - 1;
 
 /// The name and the settings of each mode.
 const MODES: [(&str, &str); 3] =
@@ -58,6 +60,8 @@ pub struct Case {
     mode: (&'static str, &'static str),
     fault: Fault,
     scope: Scope,
+    /// Whether a member has crashed before, and keeps its place in the layout.
+    has_dead_member: bool,
     pub(super) length: Duration,
 }
 
@@ -81,16 +85,39 @@ impl Case {
         let mut cases = Vec::new();
         for mode in MODES {
             for scope in [Scope::Outbound, Scope::One] {
-                cases.extend(CUTS.map(|fault| Self { mode, fault, scope, length: CUT_LENGTH }));
+                cases.extend(CUTS.map(|fault| Self {
+                    mode,
+                    fault,
+                    scope,
+                    has_dead_member: false,
+                    length: CUT_LENGTH,
+                }));
             }
             for &(fault, scope) in &faults {
                 cases.extend(LENGTHS_MS.map(|ms| Self {
                     mode,
                     fault,
                     scope,
+                    has_dead_member: false,
                     length: Duration::from_millis(ms),
                 }));
             }
+        }
+        let total_loss = Fault::Loss { percent: 100 };
+        for (fault, scope) in [
+            (Fault::Pause, Scope::One),
+            (Fault::Pause, Scope::All),
+            (total_loss, Scope::One),
+            (total_loss, Scope::All),
+        ] {
+            let case = |ms| Self {
+                mode: MODES[0],
+                fault,
+                scope,
+                has_dead_member: true,
+                length: Duration::from_millis(ms),
+            };
+            cases.extend(LENGTHS_MS.map(case));
         }
         cases.retain(|case| words.split_whitespace().all(|word| case.has_word(word)));
         cases
@@ -127,7 +154,16 @@ impl Case {
     /// The script that starts the cluster. Requests wait for fsyncs only where those are the fault.
     pub(super) fn cluster(self, seed: u64) -> String {
         let durability = if matches!(self.fault, Fault::SlowFsync { .. }) { "durability=sync" } else { "" };
-        format!("nodes {NODES} seed={seed} data=yes {} {durability}\nrest", self.mode.1)
+        let (settings, crash) = match self.has_dead_member {
+            true => ("forget-after-ms=600000", format!("crash n{DEAD}\nrun 10s")),
+            false => (self.mode.1, String::new()),
+        };
+        format!("nodes {NODES} seed={seed} data=yes {settings} {durability}\nrest\n{crash}")
+    }
+
+    /// The nodes that run.
+    pub(super) fn live_nodes(self) -> usize {
+        if self.has_dead_member { DEAD } else { NODES }
     }
 
     /// Starts or ends the fault.
@@ -145,8 +181,11 @@ impl Case {
                     world.hosts[node].fsync_delay = Duration::from_millis(ms * u64::from(is_on));
                 }
             }
-            Fault::Pause if is_on => world.pause(VICTIM),
-            Fault::Pause => world.resume(VICTIM),
+            Fault::Pause => {
+                for node in (0..self.live_nodes()).filter(|node| self.affects(*node)) {
+                    if is_on { world.pause(node) } else { world.resume(node) }
+                }
+            }
             Fault::Cut(_, cuts) if is_on => {
                 cuts.iter().for_each(|(some, others)| world.partition(some, others, self.scope == Scope::One))
             }
@@ -184,6 +223,7 @@ impl std::fmt::Display for Case {
             Scope::One => "one",
             Scope::All => "all",
         };
-        write!(out, "{} {fault} {scope} {}ms", self.mode.0, self.length.as_millis())
+        let mode = if self.has_dead_member { "dead" } else { self.mode.0 };
+        write!(out, "{mode} {fault} {scope} {}ms", self.length.as_millis())
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct Outcome {
 
 struct Trial {
     world: World,
+    /// The nodes that clients ask.
+    live_nodes: usize,
     /// The samples at which a node was syncing or recovering.
     recovering_at: Vec<Instant>,
     /// The last of those, or the last sample at which a node was ejected.
@@ -64,8 +66,13 @@ struct Trial {
 pub(super) fn run(case: Case, seed: u64, bugs: Bugs) -> Outcome {
     let played = script::run(&case.cluster(seed), bugs, false).expect("the script is valid");
     let world = played.world.expect("the script starts a cluster");
-    let mut trial =
-        Trial { world, recovering_at: Vec::new(), unsettled_at: Instant::ZERO, ejected: BTreeSet::new() };
+    let mut trial = Trial {
+        world,
+        live_nodes: case.live_nodes(),
+        recovering_at: Vec::new(),
+        unsettled_at: Instant::ZERO,
+        ejected: BTreeSet::new(),
+    };
     trial.offer(WARM_UP);
     case.switch(&mut trial.world, true);
     trial.offer(case.length);
@@ -85,7 +92,7 @@ impl Trial {
         let interval = Duration::from_secs(1) / REQUESTS_PER_SECOND;
         for _ in 0..time.as_millis() / SLOT.as_millis() {
             for _ in 0..requests_per_slot() {
-                send_request(&mut self.world);
+                send_request(&mut self.world, self.live_nodes);
                 self.world.run_for(interval);
             }
             self.observe_nodes();
@@ -139,11 +146,11 @@ fn requests_per_slot() -> usize {
 }
 
 /// Sends the next request from an idle client. It retries like a course client, but takes "overloaded" as final.
-fn send_request(world: &mut World) {
+fn send_request(world: &mut World, nodes: usize) {
     let client = world.clients.iter().position(Client::is_idle).unwrap_or_else(|| {
         let policy = RetryPolicy { overload_rounds_max: 0, ..RetryPolicy::course_2019() };
         let profile = ClientProfile { format: Format::Protobuf, needs_front_end: false, policy };
-        world.add_client(Client::new(world.clients.len(), NODES, profile, None, world.seed))
+        world.add_client(Client::new(world.clients.len(), nodes, profile, None, world.seed))
     });
     let number = world.history.ops.len();
     let action = VALUE_BYTES[number % VALUE_BYTES.len()].map_or(Action::Get, |bytes| {
@@ -152,7 +159,7 @@ fn send_request(world: &mut World) {
         Action::Put { value, version: 0 }
     });
     let key = world.history.key(key_of(&format!("sweep{}", number % KEYS)));
-    world.clients[client].begin(world.now, key, action, number % NODES, &mut world.history);
+    world.clients[client].begin(world.now, key, action, number % nodes, &mut world.history);
     world.poke(client);
 }
 

@@ -9,7 +9,7 @@
 use crate::cluster::Member;
 use violet_base::time::{Duration, Instant};
 
-/// After this many rounds without a test that passed, values that need TCP avoid the link.
+/// After this many rounds without a test that passed, values that need TCP take the relay.
 const DOUBTED_AFTER_ROUNDS: u32 = 2;
 /// A cut is confirmed after this many rounds at both ends.
 const CONFIRMED_AFTER_ROUNDS: u32 = 12;
@@ -46,7 +46,6 @@ struct Trial {
     rounds: u32,
     reports: u32,
     works_since: Option<Instant>,
-    needs_tcp: bool,
 }
 
 /// The state of one link.
@@ -143,15 +142,6 @@ impl Detour {
             Some(trial) => trial.reports = trial.reports.saturating_add((!is_direct).into()),
             None => {}
         }
-    }
-
-    pub(super) fn note_tcp_needed(&mut self) {
-        self.trial.iter_mut().for_each(|trial| trial.needs_tcp = true);
-    }
-
-    /// Whether a value has waited for TCP in vain since the cut.
-    pub(super) fn needs_tcp(&self) -> bool {
-        self.trial.as_ref().is_some_and(|trial| trial.needs_tcp)
     }
 
     pub(super) fn on_indirect_gossip(&mut self, now: Instant) {

@@ -10,17 +10,25 @@ use super::Coordinator;
 use super::write_op::{Counted, WriteOp};
 use crate::cluster::Turn;
 use crate::requests::available::mutation::Mutation;
-use crate::requests::op::{Change, is_conditional};
+use crate::requests::op::Change;
 use crate::requests::shared::items::encoded;
 use violet_base::peer::Write;
 use violet_base::time::Instant;
 
 impl Coordinator {
-    /// Whether a mutation has a condition that this node's copy is not current enough for.
+    /// Whether the result of an item command depends on a record that this node's copy may lack.
     #[inline]
     pub(super) fn cannot_evaluate(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
-        matches!(mutation.change, Change::Item(command) if is_conditional(command))
-            && !self.shared.rules.may_evaluate(turn, mutation.partition, &mutation.key)
+        let (rules, Mutation { partition, key, change, holders }) = (&self.shared.rules, mutation);
+        let is_current = || match change {
+            // The other holders help to find the status of a removal.
+            Change::Remove => {
+                holders.iter().any(|it| it.current_replica || it.former)
+                    || !rules.may_be_on_absent(*partition, key)
+            }
+            _ => rules.may_evaluate(turn, *partition, key),
+        };
+        change.depends_on_record() && !(is_current() && rules.vouches_for(turn.now, *partition, key))
     }
 
     /// Keeps what the reply and retransmissions need of the item that a change has stored.

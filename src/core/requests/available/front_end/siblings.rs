@@ -169,6 +169,7 @@ impl FrontEnd {
                 key,
                 at_least,
                 as_owner: as_replica,
+                is_item: false,
             };
             self.shared.send(turn, to, &message);
         }

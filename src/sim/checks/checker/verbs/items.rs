@@ -151,9 +151,11 @@ impl KeyChecker<'_> {
         let call = &self.key.calls[call];
         match (&call.answer, expected) {
             (Answer::Unknown | Answer::Executed | Answer::Refused, _) => true,
-            // In the default mode a delete's status has its own exemptions, and is checked on the plain keys.
+            // Without the guard a delete's status has its own exemptions, and is checked on the plain keys.
             (Answer::Done | Answer::Missing, _)
-                if call.command == Command::Delete && !self.history.is_strict =>
+                if call.command == Command::Delete
+                    && !self.history.is_strict
+                    && !self.is_guarded(&self.key.rounds[call.round]) =>
             {
                 true
             }

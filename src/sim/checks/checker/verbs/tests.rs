@@ -21,7 +21,13 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
     let mut key = KeyHistory::new("k".into(), kind);
     for calls in calls.chunk_by(|a, b| a.0 == b.0) {
         let (since, round) = (BEGIN + Duration::from_millis(calls[0].0), key.rounds.len());
-        let copies = || Copies { version: None, holders: vec![0, 1], replicas: vec![0, 1], serving: vec![1] };
+        let copies = || Copies {
+            members: 2,
+            version: None,
+            holders: vec![0, 1],
+            replicas: vec![0, 1],
+            serving: vec![1],
+        };
         key.rounds.push(Round {
             form: <_>::default(),
             calls: key.calls.len()..key.calls.len() + calls.len(),
@@ -42,6 +48,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
     let model = Model {
         nodes: 2,
         is_quorum: false,
+        has_guard: false,
         round_trip: Duration::ZERO,
         isolation_noticed_after: SECOND,
         recovered_by: Instant::FAR,

@@ -1,0 +1,134 @@
+//! Keeps item commands from running or committing against the [guard](crate::replica::state::guard).
+//!
+//! Invariant: an item write is answered only if the guard has held since it arrived. Otherwise not even its retry is,
+//! because another coordinator may have evaluated the same record.
+
+use super::Coordinator;
+use super::write_op::{Ack, WriteOp};
+use crate::cluster::Turn;
+use crate::requests::available::arrival::{Arrival, DEFERRED_MAX, Deferred, WaitingOp};
+use crate::requests::available::mutation::Mutation;
+use crate::requests::op::{Op, Requester};
+use crate::requests::shared::answer::RETIRED;
+use crate::requests::shared::progress::Progress;
+use crate::requests::shared::targets::{Target, TargetState};
+use violet_base::config::WriteRule;
+use violet_base::ids::RequestKey;
+use violet_base::metrics::Metric;
+use violet_base::time::{Duration, Instant};
+use violet_wire::Format;
+
+/// How often a waiting request checks whether the absent member is back.
+const POLL_EVERY: Duration = Duration::from_millis(25);
+/// Waiting items leave the rest of the deferred requests' table to the plain commands.
+const WAITING_MAX: usize = DEFERRED_MAX * 3 / 4;
+
+impl Coordinator {
+    /// Whether a request that arrived at this time may be answered, as far as the guard is concerned.
+    #[inline]
+    pub(super) fn has_majority_for(&self, turn: &Turn<'_>, client: &Requester, since: Instant) -> bool {
+        !client.is_item() || self.shared.states.guard.has_held_since(turn.now, since)
+    }
+
+    /// How long a write must wait before it is evaluated.
+    #[inline]
+    pub(super) fn guard_delay(
+        &self,
+        turn: &Turn<'_>,
+        arrival: &Arrival<'_>,
+        mutation: &Mutation<'_>,
+    ) -> Duration {
+        let (view, holders) = (turn.view, mutation.holders);
+        let has_all_replicas = || {
+            view.is_settled()
+                && holders.iter().filter(|it| it.current_replica).count()
+                    == view.replicas_of(mutation.partition).len()
+        };
+        if !arrival.op.client.is_item() {
+            Duration::ZERO
+        } else if !self.shared.states.guard.has_held_since(turn.now, turn.now - arrival.waited) {
+            POLL_EVERY
+        } else if has_all_replicas() {
+            Duration::ZERO
+        } else {
+            self.wait_for_replicas(turn, mutation.partition)
+        }
+    }
+
+    /// Under a weaker write rule, a replica may be left out at any time.
+    #[cold]
+    pub(super) fn wait_for_replicas(&self, turn: &Turn<'_>, partition: u16) -> Duration {
+        match self.shared.settings.write_rule {
+            WriteRule::AllLive => self.shared.rules.wait_for_replicas(turn, partition),
+            WriteRule::Quorum | WriteRule::One => Duration::ZERO,
+        }
+    }
+
+    /// Delays a write by at most this time, and returns whether it did. The retry of one that has begun here goes on.
+    #[cold]
+    pub(super) fn delays_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, time: Duration) -> bool {
+        let is_delayed =
+            matches!(self.reply_cache.look_up(turn.now, arrival.id()), None | Some(Progress::Replicated));
+        if is_delayed {
+            self.delay_item(turn, arrival.op, (arrival.waited, arrival.hops), time);
+        }
+        is_delayed
+    }
+
+    /// Refuses an item command if this node is outnumbered, and otherwise routes it again within this time.
+    #[cold]
+    pub(crate) fn delay_item(
+        &self,
+        turn: &mut Turn<'_>,
+        op: &Op<'_>,
+        (waited, hops): (Duration, u8),
+        time: Duration,
+    ) {
+        if self.shared.states.guard.refuses() {
+            return self.shared.refuse_in_minority(turn, &op.client);
+        }
+        if WAITING_MAX <= self.deferred.len() || self.deferred.is_full() {
+            turn.outbox.count(Metric::DroppedUnavailable);
+            return self.shared.omit_reply(turn, &op.client);
+        }
+        let request = WaitingOp::new(op, waited, hops);
+        let deferred = Deferred { request, since: turn.now, has_asked: true, forwarded_to: None };
+        self.deferred.insert(self.deferred.token(), turn.now + time.min(POLL_EVERY), deferred);
+    }
+
+    /// How long an item write must still wait for a late target, if it may be neither replaced nor skipped yet.
+    ///
+    /// A replica that has stopped replying gets no hint meanwhile. This node may be the one that is cut off, and a hint
+    /// would later tell the majority that the request has succeeded.
+    pub(super) fn awaits_target(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> Option<Duration> {
+        let is_guarded = op.client.is_item()
+            && self.shared.settings.write_rule == WriteRule::AllLive
+            && self.shared.states.guard.has_minorities();
+        let index = turn
+            .view
+            .index_of(target.member)
+            .filter(|it| is_guarded && turn.view.is_replica_of(op.partition, *it))?;
+        if !turn.is_available(index) {
+            return Some(self.shared.rules.wait_for_absent(turn, index)).filter(|time| !time.is_zero());
+        }
+        let peer = &turn.view.member(index).peer;
+        let has_replied = target.sent_at + peer.round_trip() + self.shared.settings.hint_after / 2
+            < peer.reachability.replied_at();
+        (target.state == TargetState::Waiting && !has_replied).then_some(turn.suspect_after)
+    }
+
+    /// Whether a write in flight has outlasted the guard.
+    pub(super) fn has_outlasted_guard(&self, turn: &Turn<'_>, op: &WriteOp) -> bool {
+        op.ack != Ack::Sent && !self.has_majority_for(turn, &op.client, op.began)
+    }
+
+    /// Leaves the outcome of a write unknown for good, also after a restart.
+    #[cold]
+    pub(super) fn retire(&self, turn: &mut Turn<'_>, client: &Requester, request: RequestKey) {
+        turn.outbox.count(Metric::DroppedUnavailable);
+        self.reply_cache.record_or_count(turn, request, Progress::Retired);
+        let time = self.shared.clock.latest(turn.now);
+        self.shared.replica.journal.note_done(time, request, RETIRED.code(Format::Protobuf));
+        self.shared.omit_reply(turn, client);
+    }
+}
