@@ -150,11 +150,12 @@ fn put(client: &mut Client, numbers: impl IntoIterator<Item = u32>, value: &[u8]
 }
 
 fn get(client: &mut Client, number: u32) -> Option<Vec<u8>> {
-    let mut found = None;
+    let (key, mut found) = (violet_client::Key::parse(&key(number)).expect("it is short"), None);
     // A node that has just started may ask its clients to come back later.
     wait_until("a GET is answered", || {
-        let answer = client.get(&key(number));
-        answer.map(|stored| found = stored.map(|stored| stored.bytes)).is_ok()
+        let Ok((_, reply)) = client.ask_any(Operation::Get { key }) else { return false };
+        found = (reply.status == Status::Success).then(|| reply.value.unwrap_or_default());
+        matches!(reply.status, Status::Success | Status::NoSuchKey)
     });
     found
 }

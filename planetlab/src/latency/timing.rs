@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use violet_client::{Client, Placement};
+use violet_client::{Client, Key, Placement};
 
 use super::dataset;
 use super::distances::Distances;
@@ -130,10 +130,9 @@ impl Caller<'_> {
             Operation::Set | Operation::SetLarge => self.library.set(key, value, 0, None).map(drop)?,
             Operation::SetMany => dataset::ensure_none(&dataset::set_many(&mut self.library, &entries)?)?,
             Operation::CourseGet => {
-                ensure!(
-                    self.course.get(key)?.is_some_and(|found| found.bytes == *value),
-                    "wrong or missing value"
-                );
+                let key = Key::parse(key).map_err(|status| anyhow!("{status}"))?;
+                let (_, reply) = self.course.ask_any(violet_client::Operation::Get { key })?;
+                ensure!(reply.value.as_ref() == Some(value), "wrong or missing value");
             }
             Operation::Hit | Operation::GetLarge => {
                 ensure!(

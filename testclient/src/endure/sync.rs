@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use violet_client::Client;
+use violet_client::{Client, Operation, Status};
 
 use super::held_back::build;
 use super::kept::{cut_power, directory_of, give_directories};
@@ -77,7 +77,8 @@ fn time_reads(trial: &Trial, time: Duration) -> Result<Vec<Duration>, Finding> {
     let (started, mut times) = (Instant::now(), Vec::new());
     for number in (trial.busy()..trial.judge.keys.count).cycle() {
         let asked = Instant::now();
-        let is_answered = client.get(trial.judge.keys.key(number).as_bytes()).is_ok();
+        let reply = client.ask_any(Operation::Get { key: trial.judge.keys.key(number) });
+        let is_answered = reply.is_ok_and(|(_, it)| matches!(it.status, Status::Success | Status::NoSuchKey));
         times.push(if is_answered { asked.elapsed() } else { time });
         if time <= started.elapsed() {
             times.sort_unstable();

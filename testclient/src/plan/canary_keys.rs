@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use violet_client::{Client, Format, Key};
+use violet_client::{Client, Format, Key, Operation, Status};
 
 use violet_measure::names::{KEY_BYTES_MAX, KeyNames, Mark};
 
@@ -39,7 +39,9 @@ impl CanaryKeys {
     /// A diagnosis if all canary keys are missing; `None` if one exists, a read fails, or none was stored.
     pub fn loss(&self, servers: &[SocketAddr], format: Format) -> Option<String> {
         let mut client = client(servers, format).ok()?;
-        let is_gone = |key: &Key| matches!(client.get(key.as_bytes()), Ok(None));
+        let is_gone = |&key: &Key| {
+            client.ask_any(Operation::Get { key }).is_ok_and(|(_, reply)| reply.status == Status::NoSuchKey)
+        };
         let is_lost = !self.0.is_empty() && self.0.iter().all(is_gone);
         is_lost.then(|| {
             format!(
