@@ -9,7 +9,8 @@ use crate::wire::item;
 
 /// An operation to submit. Its key and value are copied.
 ///
-/// `Get`, `Put` and `Remove` work on any server while the key and value are within the course limits.
+/// `Get`, `Put` and `Remove` also work on a course server while the key and value are within the course limits. `Get` and `Remove`
+/// are item commands, and are repeated as plain ones only if a server answers that it takes no items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Command<'a> {

@@ -322,6 +322,7 @@ impl Pipeline {
                 match notice {
                     Notice::Silent(sequence) => self.engine.on_stream_silent(sequence),
                     Notice::Foreign(server) => _ = self.engine.on_foreign(now, server),
+                    Notice::Overloaded(server) => self.engine.on_stream_overload(now, server),
                 }
             }
         }

@@ -27,10 +27,18 @@ pub(crate) struct Prepared<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Put,
+    /// The plain GET. Like the plain REMOVE, it is sent only as a [fallback](Self::fallback).
     Get,
     Remove,
-    Item { verb: Verb, has_token: bool, shape: Shape },
-    Scan { wants_report: bool },
+    Item {
+        verb: Verb,
+        has_token: bool,
+        shape: Shape,
+        has_fallback: bool,
+    },
+    Scan {
+        wants_report: bool,
+    },
 }
 
 /// Which [`Output`] a successful item command has.
@@ -47,13 +55,13 @@ impl<'a> Prepared<'a> {
     #[inline(always)]
     pub(crate) fn new(command: Command<'a>, format: Format) -> Result<Self, Error> {
         let is_plain = |key: &[u8]| (1..=KEY_BYTES_MAX).contains(&key.len());
+        let with_fallback = |verb, key, shape| Self {
+            kind: Kind::Item { verb, has_token: false, shape, has_fallback: true },
+            arguments: command_for(verb, key),
+        };
         match command {
-            Command::Get(key) if is_plain(key) => {
-                Ok(Self { kind: Kind::Get, arguments: command_for(Verb::Get, key) })
-            }
-            Command::Remove(key) if is_plain(key) => {
-                Ok(Self { kind: Kind::Remove, arguments: command_for(Verb::Remove, key) })
-            }
+            Command::Get(key) if is_plain(key) => Ok(with_fallback(Verb::Get, key, Shape::Value)),
+            Command::Remove(key) if is_plain(key) => Ok(with_fallback(Verb::Remove, key, Shape::Done)),
             Command::Put { key, value, version }
                 if is_plain(key) && value.len() <= format.value_bytes_max() =>
             {
@@ -91,7 +99,12 @@ impl<'a> Prepared<'a> {
             return Err(ItemError::ValueLength(arguments.value.bytes.len()));
         }
         Ok(Self {
-            kind: Kind::Item { verb: arguments.verb, has_token: arguments.token != 0, shape },
+            kind: Kind::Item {
+                verb: arguments.verb,
+                has_token: arguments.token != 0,
+                shape,
+                has_fallback: false,
+            },
             arguments,
         })
     }
@@ -104,19 +117,6 @@ impl<'a> Prepared<'a> {
             return Err(ItemError::CursorLength(cursor.len()));
         }
         Ok(Self { kind: Kind::Scan { wants_report }, arguments: valued(Verb::Get, prefix, cursor, 0) })
-    }
-
-    /// The item Get that replaces a plain GET whose value is too long.
-    pub(crate) fn long_get(key: &'a [u8]) -> Self {
-        let kind = Kind::Item { verb: Verb::Get, has_token: false, shape: Shape::Value };
-        Self { kind, arguments: command_for(Verb::Get, key) }
-    }
-
-    /// Turns a plain GET into an item Get once long values have been seen, because they cost a plain GET an extra round
-    /// trip.
-    #[inline(always)]
-    pub(crate) fn for_long_values(self, has_long_values: bool) -> Self {
-        if has_long_values && self.kind == Kind::Get { Self::long_get(self.arguments.name) } else { self }
     }
 
     /// The plain request with the same key, which decides the route. A scan has no key.
@@ -150,13 +150,18 @@ impl<'a> Prepared<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn encode_item(self, format: Format, id: MessageId, out: &mut Vec<u8>) {
         self.with_item(format, |command| command.encode(format, id, out));
     }
 
     /// Passes the item command to `send`. In the raw format a short name is zero-padded like a plain key, because nodes
     /// do not pad names.
+    #[inline]
     pub(crate) fn with_item<T>(self, format: Format, send: impl FnOnce(&item::Command<'_>) -> T) -> T {
+        if format == Format::Protobuf {
+            return send(&self.arguments);
+        }
         let short = Key::parse(self.arguments.name).map(|key| stored_key(format, &key));
         send(&item::Command {
             name: short.as_ref().map_or(self.arguments.name, Key::as_bytes),
@@ -222,10 +227,27 @@ impl Kind {
         matches!(self, Self::Item { .. })
     }
 
-    /// Whether this status says that the stored value is too long for the reply.
+    /// Whether the course protocol has this command, or its fallback.
+    pub(crate) fn suits_course_server(self) -> bool {
+        matches!(self, Self::Put | Self::Get | Self::Remove | Self::Item { has_fallback: true, .. })
+    }
+
+    /// The plain command that replaces this one if the status says that the server takes no items. No other failure may
+    /// lead there, because a plain command is served even where its answer can be stale.
+    #[inline]
+    pub(crate) fn fallback(self, status: Status) -> Option<Self> {
+        match (status, self) {
+            (Status::UnknownCommand | NOT_ACTIVATED, Self::Item { verb, has_fallback: true, .. }) => {
+                Some(if verb == Verb::Get { Self::Get } else { Self::Remove })
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether this status says that the stored item is too long for the reply.
     #[inline]
     pub(crate) fn is_outgrown(self, status: Status) -> bool {
-        status == Status::InvalidValue && self.is_read() && !self.is_scan()
+        status == Status::InvalidValue && matches!(self, Self::Item { verb: Verb::Get, .. })
     }
 
     /// Reads the reply in a datagram.
@@ -236,10 +258,17 @@ impl Kind {
         status: Status,
         value: Value<'_>,
     ) -> Result<Output, Error> {
+        let found =
+            |value: Value<'_>| Output::Value(Stored { bytes: value.bytes.to_vec(), version: value.version });
         match (self, status) {
-            (Self::Get, Status::Success) => {
-                Ok(Output::Value(Stored { bytes: value.bytes.to_vec(), version: value.version }))
+            // This is the hot path of reads.
+            (Self::Item { shape: Shape::Value, .. }, Status::Success) => {
+                match item::Reply::decode(value.bytes) {
+                    Some(reply) => Ok(found(reply.value)),
+                    None => Err(Error::Incomplete(server)),
+                }
             }
+            (Self::Get, Status::Success) => Ok(found(value)),
             (Self::Put | Self::Remove, Status::Success) => Ok(Output::Done),
             (Self::Get | Self::Remove, Status::NoSuchKey) => Ok(Output::NoSuchKey),
             (Self::Get | Self::Put | Self::Remove, _) => Err(Error::Refused { server, status }),
@@ -257,7 +286,7 @@ impl Kind {
         status: Status,
         reply: Option<item::Reply<'_>>,
     ) -> Result<Output, Error> {
-        let Self::Item { verb, has_token, shape } = self else { unreachable!("it is an item command") };
+        let Self::Item { verb, has_token, shape, .. } = self else { unreachable!("it is an item command") };
         let result = match (status, verb) {
             (Status::Success, _) => shape.output(server, verb, reply),
             (Status::NoSuchKey, _) => Ok(Output::NoSuchKey),

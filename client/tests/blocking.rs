@@ -62,6 +62,30 @@ fn again_key(format: Format) -> Vec<u8> {
 }
 
 #[test]
+fn a_course_server_gets_the_plain_command_after_each_item_command() {
+    for format in [Format::Raw, Format::Protobuf] {
+        let server = Server::open();
+        let mut client = client(&[server.address()], once()).with_format(format);
+        let script = Script::play(move || {
+            let key = Key::parse(&again_key(format)).unwrap();
+            for expected in [Operation::Get { key }, Operation::Remove { key }, Operation::Get { key }] {
+                let item = server.receive();
+                assert_eq!(item.item().name, key.as_bytes());
+                server.answer(&item, Status::UnknownCommand);
+                let plain = server.receive();
+                assert!(plain.operation() == expected && plain.id() != item.id());
+                server.answer_value(&plain, b"value", 5);
+            }
+        });
+        let expected = Some(stored(b"value", if format == Format::Raw { 0 } else { 5 }));
+        assert_eq!(client.get(b"key").unwrap(), expected);
+        assert!(client.remove(b"key").unwrap());
+        assert_eq!(client.get(b"key").unwrap(), expected);
+        script.end();
+    }
+}
+
+#[test]
 fn foreign_replies_are_not_taken_for_ours() {
     for format in [Format::Raw, Format::Protobuf] {
         let server = Server::open();
@@ -76,7 +100,7 @@ fn foreign_replies_are_not_taken_for_ours() {
                 damaged[21] ^= 0x01;
                 server.send(&request, &damaged);
             }
-            server.answer_value(&request, b"ours", 0);
+            server.answer_hit(&request, b"ours", 0);
         });
         assert_eq!(client.get(b"key").unwrap(), Some(stored(b"ours", 0)));
         script.end();
@@ -89,7 +113,7 @@ fn any_member_may_reply() {
     let mut client = client(&[asked.address()], once());
     let script = Script::play(move || {
         let request = asked.receive();
-        other.answer_value(&request, b"from another", -3);
+        other.answer_hit(&request, b"from another", -3);
     });
     assert_eq!(client.get(b"key").unwrap(), Some(stored(b"from another", -3)));
     script.end();
@@ -101,12 +125,12 @@ fn a_second_reply_does_not_answer_the_next_request() {
     let mut client = client(&[server.address()], once());
     let script = Script::play(move || {
         let first = server.receive();
-        server.answer_value(&first, b"one", 1);
-        server.answer_value(&first, b"one", 1);
+        server.answer_hit(&first, b"one", 1);
+        server.answer_hit(&first, b"one", 1);
         let second = server.receive();
         assert_ne!(first.id(), second.id());
-        server.answer_value(&first, b"one", 1);
-        server.answer_value(&second, b"two", 2);
+        server.answer_hit(&first, b"one", 1);
+        server.answer_hit(&second, b"two", 2);
     });
     assert_eq!(client.get(b"key").unwrap(), Some(stored(b"one", 1)));
     assert_eq!(client.get(b"key").unwrap(), Some(stored(b"two", 2)));
@@ -140,35 +164,35 @@ fn a_second_server_is_asked_the_same() {
                 None => *lost = Some(request.bytes),
                 Some(bytes) => {
                     assert_eq!(*bytes, request.bytes);
-                    server.answer(&request, Status::NoSuchKey);
+                    server.answer(&request, Status::Success);
                 }
             }
         })
     });
-    assert!(!client(&addresses, policy).remove(b"key").unwrap());
+    client(&addresses, policy).put(b"key", b"value", 0).unwrap();
     scripts.into_iter().for_each(Script::end);
 }
 
 /// A dead server must not cost all the patience that there is.
 #[test]
 fn a_silent_server_is_asked_twice_before_another_takes_turns_with_it() {
-    const GETS: usize = 32;
+    const PUTS: usize = 32;
     let (silent, server) = (Server::open(), Server::open());
     let addresses = [silent.address(), server.address()];
     let script = Script::play(move || {
         let mut answered = std::collections::BTreeSet::new();
-        while answered.len() < GETS {
+        while answered.len() < PUTS {
             let request = server.receive();
             answered.insert(request.id());
-            server.answer_value(&request, b"here", 0);
+            server.answer(&request, Status::Success);
         }
     });
     let waits = [1, 1, 60_000].map(Duration::from_millis).to_vec();
     let policy = RetryPolicy { waits, ..RetryPolicy::default() };
     let mut client = client(&addresses, policy);
     let mut asked = Vec::new();
-    for _ in 0..GETS {
-        assert_eq!(client.get(b"key").unwrap(), Some(stored(b"here", 0)));
+    for _ in 0..PUTS {
+        client.put(b"key", b"value", 0).unwrap();
         asked.push(client.asked().to_vec());
     }
     script.end();
@@ -187,7 +211,7 @@ fn all_servers_of_a_list_are_asked_before_any_comes_again() {
     let addresses = servers.each_ref().map(Server::address);
     let policy = RetryPolicy { waits: vec![Duration::from_millis(1); 5], ..RetryPolicy::default() };
     let mut client = client(&addresses, policy);
-    assert!(matches!(client.get(b"key"), Err(Error::TimedOut { .. })));
+    assert!(matches!(client.put(b"key", b"value", 0), Err(Error::TimedOut { .. })));
     let mut heard = Vec::new();
     for asked in client.asked() {
         let server = servers.iter().find(|server| server.address() == *asked).unwrap();
@@ -204,7 +228,7 @@ fn a_server_out_of_reach_is_passed_over() {
     let addresses = [unreachable(), server.address()];
     let script = Script::play(move || {
         for _ in 0..GETS {
-            server.answer_value(&server.receive(), b"here", 0);
+            server.answer_hit(&server.receive(), b"here", 0);
         }
     });
     let mut both = client(&addresses, once());
@@ -265,7 +289,8 @@ fn answers_become_typed_results() {
         server.answer(&server.receive(), Status::OutOfSpace);
         server.answer(&server.receive(), Status::NoSuchKey);
         server.answer(&server.receive(), Status::NoSuchKey);
-        // An empty value may be left out.
+        // A course server may leave an empty value out.
+        server.answer(&server.receive(), Status::UnknownCommand);
         server.answer(&server.receive(), Status::Success);
         let request = server.receive();
         assert_eq!(request.operation(), Operation::GetPid);
@@ -499,7 +524,7 @@ fn a_call_after_three_silent_attempts_has_a_new_socket() {
     let server = Server::open();
     let mut client = client(&[server.address()], RetryPolicy::once(Duration::from_millis(1)));
     let sources = [(); 10].map(|()| {
-        client.remove(b"key").unwrap_err();
+        client.put(b"key", b"value", 0).unwrap_err();
         server.receive().from
     });
     // A new socket can get the port of the last.

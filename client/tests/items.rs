@@ -134,12 +134,12 @@ fn a_short_name_is_the_key_of_a_plain_request() {
         let script = Script::play(move || {
             let [plain, item] = [(); 2].map(|()| {
                 let request = server.receive();
-                server.answer(&request, Status::NoSuchKey);
+                server.answer(&request, Status::OutOfSpace);
                 request
             });
             assert_eq!(plain.operation().key().unwrap().as_bytes(), item.item().name);
         });
-        assert_eq!((client.get(b"key").unwrap(), client.get_item(b"key").unwrap()), (None, None));
+        assert!(client.put(b"key", b"value", 0).is_err() && client.get_item(b"key").is_err());
         script.end();
     }
 }

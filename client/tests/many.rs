@@ -1,6 +1,7 @@
 //! Many keys at once, against servers that do what a test tells them.
 
 use crate::scripted::{Received, Script, Server};
+use violet_client::wire::item::Verb;
 use violet_client::wire::{Format, MessageId, Operation, Response, Status, Value, batch, encode_response};
 use violet_client::{Client, Error, RetryPolicy};
 
@@ -23,10 +24,6 @@ fn answer(server: &Server, received: &Received, replies: &[(u8, Vec<u8>)]) {
     server.send(received, &received.reply(|reply| reply.value = Some(Value { bytes: value, version: 0 })));
 }
 
-fn value(request: &Received, bytes: &'static [u8]) -> Vec<u8> {
-    request.reply(|reply| reply.value = Some(Value { bytes, version: 0 }))
-}
-
 #[test]
 fn what_is_left_out_is_asked_for_again_with_the_same_id() {
     for format in [Format::Raw, Format::Protobuf] {
@@ -45,11 +42,11 @@ fn what_is_left_out_is_asked_for_again_with_the_same_id() {
             let received = server.receive();
             let second = requests(&received);
             assert_eq!([second[0].id(), second[1].id()], [first[0].id(), first[2].id()]);
-            answer(&server, &received, &[(0, value(&second[0], b"one"))]);
+            answer(&server, &received, &[(0, second[0].hit(b"one", 0))]);
             // A single request needs no batch.
             let last = server.receive();
             assert_eq!(last.id(), first[2].id());
-            server.answer_value(&last, b"three", 0);
+            server.answer_hit(&last, b"three", 0);
         });
         let found = client.get_many(&[b"a", b"", b"b", b"c"]);
         assert!(matches!(&found[0], Ok(Some(found)) if found.bytes == b"one"), "{found:?}");
@@ -68,8 +65,12 @@ fn a_server_that_knows_no_batches_is_asked_one_by_one_from_then_on() {
         for _ in 0..2 {
             let received = [server.receive(), server.receive()];
             for received in &received {
+                assert_eq!(received.item().verb, Verb::Remove);
+                server.answer(received, Status::UnknownCommand);
+            }
+            for received in [server.receive(), server.receive()] {
                 assert!(matches!(received.operation(), Operation::Remove { .. }));
-                server.answer(received, Status::Success);
+                server.answer(&received, Status::Success);
             }
         }
     });

@@ -83,7 +83,7 @@ fn without_failover_a_request_stays_and_only_later_ones_move() {
     let policy = RetryPolicy { waits: vec![Duration::from_millis(5); 4], ..RetryPolicy::default() };
     let mut client = Client::from_list(moving(&old, &new)).with_policy(policy).without_second_server();
     for _ in 0..1_000 {
-        assert!(matches!(client.remove(b"key"), Err(Error::TimedOut { .. })));
+        assert!(matches!(client.put(b"key", b"value", 0), Err(Error::TimedOut { .. })));
         assert_eq!(client.asked().len(), 1);
         if client.asked() == [new.address()] {
             return;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::scripted::{Received, Script, Server};
 use violet_client::wire;
 use violet_client::wire::cluster::{ClusterTag, TAG_OFFSET};
+use violet_client::wire::item::Verb;
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::{Client, Format, Operation, RetryPolicy, Status, Value};
 
@@ -94,7 +95,7 @@ fn writes_go_where_the_table_says() {
                 holder.answer(&request, Status::Success);
             }
             let request = tagged(&holder);
-            assert!(matches!(request.operation(), Operation::Get { .. }));
+            assert_eq!(request.item().verb, Verb::Get);
             holder.answer(&request, Status::NoSuchKey);
         });
         for number in 0..3_u8 {
@@ -147,7 +148,7 @@ fn nonsense_is_no_table() {
     let script = Script::play(move || {
         let babble = |server: &Server, request: &Received| server.answer_value(request, &[0xff; 100], 0);
         let request = next(&server, babble);
-        assert!(matches!(request.operation(), Operation::Remove { .. }));
+        assert_eq!(request.item().verb, Verb::Remove);
         server.answer(&request, Status::Success);
     });
     assert!(client.remove(b"key").unwrap());
@@ -205,9 +206,9 @@ fn a_write_leaves_an_unlisted_member_that_refuses_its_tag_or_client() {
             }
             let second = next(&listed, |_, _| {});
             assert_eq!(first.bytes, second.bytes);
-            listed.answer(&second, Status::Success);
+            listed.answer_item(&second, b"");
         });
-        assert!(client.remove(&vec![1; key_bytes]).unwrap());
+        client.put(&vec![1; key_bytes], b"value", 0).unwrap();
         assert_eq!(client.asked(), members);
         script.end();
     }

@@ -1,6 +1,6 @@
 //! Server selection for the pipeline: the placement, its background refresh, distances, and failure detection.
 //!
-//! A server that stays silent for a whole timeout becomes a suspect. It gets health probes instead of
+//! A server that stays silent for a whole timeout, or refuses item commands as overloaded, becomes a suspect. It gets health probes instead of
 //! operations until it replies, so a dead or firewalled node costs one timeout.
 
 mod discovery;
@@ -154,6 +154,10 @@ impl Router {
     /// The live members outside the list.
     fn unlisted(&self) -> impl Iterator<Item = usize> + Clone {
         self.members.iter().flatten().copied().filter(|&server| !self.is_listed(server))
+    }
+
+    pub(super) fn server_count(&self) -> usize {
+        self.servers.len()
     }
 
     pub(super) fn has_several(&self) -> bool {

@@ -74,13 +74,13 @@ impl Run {
         let (mut later, mut set) = (self.later_steps(), 0);
         self.members.iter().enumerate().map(move |(position, member)| {
             let command = member.command.prepared();
-            let value = |bytes: &[u8], version, source: Kind| {
-                let has_version = format != Format::Raw || (command.kind.is_item() && source.is_item());
-                Output::Value(Stored { bytes: bytes.into(), version: if has_version { version } else { 0 } })
+            let value = |bytes: &[u8], version| {
+                let version = if format == Format::Raw { 0 } else { version };
+                Output::Value(Stored { bytes: bytes.into(), version })
             };
             let role = role_of(&command);
             set = if role == Role::Set { position } else { set };
-            let Prepared { kind, arguments: stored } = self.members[set].command.prepared();
+            let stored = self.members[set].command.prepared().arguments;
             match (role, output) {
                 (Role::Increment, Output::Number(last)) => {
                     later = later.wrapping_sub(if position == 0 { 0 } else { command.arguments.delta });
@@ -88,11 +88,9 @@ impl Run {
                 }
                 (Role::Set, &Output::Stored(token)) => Output::Stored(self.token_of(set, token)),
                 (Role::ReadValue, Output::Stored(_) | Output::Done) => {
-                    value(stored.value.bytes, stored.value.version, kind)
+                    value(stored.value.bytes, stored.value.version)
                 }
-                (Role::ReadValue, Output::Item(item)) => {
-                    value(&item.value, item.flags.cast_signed(), command.kind)
-                }
+                (Role::ReadValue, Output::Item(item)) => value(&item.value, item.flags.cast_signed()),
                 (Role::ReadItem, &Output::Stored(token)) => Output::Item(Item {
                     value: stored.value.bytes.into(),
                     flags: stored.value.version.cast_unsigned(),
@@ -133,16 +131,17 @@ impl Run {
 
 fn role_of(command: &Prepared<'_>) -> Role {
     match command.kind {
-        Kind::Get | Kind::Item { verb: Verb::Get, shape: Shape::Value, .. } => Role::ReadValue,
+        Kind::Item { verb: Verb::Get, shape: Shape::Value, .. } => Role::ReadValue,
         Kind::Item { verb: Verb::Get, has_token: false, .. } => Role::ReadItem,
         // Nodes may refuse a longer value, which must not succeed by being overwritten.
-        Kind::Put | Kind::Item { verb: Verb::Set, has_token: false, shape: Shape::Done | Shape::Token }
+        Kind::Put
+        | Kind::Item { verb: Verb::Set, has_token: false, shape: Shape::Done | Shape::Token, .. }
             if command.arguments.value.bytes.len() <= ITEM_BYTES_MAX =>
         {
             Role::Set
         }
         Kind::Item { verb: Verb::Increment, shape: Shape::Number, .. } => Role::Increment,
-        Kind::Put | Kind::Remove | Kind::Item { .. } | Kind::Scan { .. } => Role::Other,
+        Kind::Put | Kind::Get | Kind::Remove | Kind::Item { .. } | Kind::Scan { .. } => Role::Other,
     }
 }
 

@@ -105,6 +105,8 @@ pub(super) enum Notice {
     Silent(u32),
     /// This server belongs to another cluster.
     Foreign(SocketAddr),
+    /// This server has answered a request with "overloaded".
+    Overloaded(SocketAddr),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -335,6 +337,9 @@ impl<S: StreamSocket> Streams<S> {
                 // Start deadlines count from the greeting, so only a new stream corrects them.
                 has_drifted = true;
                 return transfer.on_unsent(now, stream);
+            }
+            if matches!(reply, Err(Status::Overload)) {
+                self.notices.push(Notice::Overloaded(stream.server));
             }
             if transfer.attempts == 1 {
                 self.latency = (self.latency * 7 / 8).max(now - transfer.waiting_since);

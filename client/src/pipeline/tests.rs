@@ -5,10 +5,12 @@ mod backlog;
 pub(crate) mod cluster;
 mod deadlines;
 mod discovery;
+mod fallback;
 mod guard;
 mod items;
 mod network;
 mod outages;
+mod outnumbered;
 mod paths;
 mod sites;
 mod tcp_attempts;
@@ -77,7 +79,7 @@ fn batches_go_to_coordinators_stay_full_and_fit_the_mtu() {
     assert_eq!(world.cluster.forwarded, 0);
     assert_eq!(world.sent.iter().map(|sent| sent.1).max(), Some(NETWORK_DATAGRAM_BYTES));
     assert!(world.longest_reply <= NETWORK_DATAGRAM_BYTES);
-    assert!(world.sent.len() < 20_000 / 8, "{}", world.sent.len());
+    assert!(world.sent.len() < 20_000 / 6, "{}", world.sent.len());
 }
 
 #[test]
@@ -98,7 +100,7 @@ fn a_pipeline_is_one_batch_and_falls_back_at_once_if_pieces_are_refused() {
 
 #[test]
 fn loopback_batches_are_large_unless_configured() {
-    for (datagram_bytes, expected) in [(None, 1), (Some(512), 6)] {
+    for (datagram_bytes, expected) in [(None, 1), (Some(512), 11)] {
         let options = Options { datagram_bytes, ..Options::default() };
         let mut engine = Engine::new(&[([127, 0, 0, 1], 1).into()], options, 1).unwrap();
         (0..64).for_each(|key| _ = engine.submit(Command::Get(&[key])).unwrap());

@@ -51,6 +51,14 @@ impl Window {
         }
     }
 
+    /// Gives an incomplete request a new sequence number and ID; `None` if the window is full.
+    pub(super) fn renew(&mut self, sequence: u32) -> Option<(u32, MessageId)> {
+        // Closing the oldest request makes room.
+        let slot = self.slot(sequence).filter(|_| !self.is_full() || self.index(sequence) == 0)?;
+        self.close(sequence);
+        Some(self.open(slot))
+    }
+
     /// See [`Session::skip_untracked`]. Call it before the write is closed.
     pub(super) fn skip_untracked(&mut self) {
         // A window that spans the start of a new session may have no room for the skipped numbers.
@@ -78,6 +86,15 @@ mod tests {
         let id = SessionId::of(window.open(2).1).unwrap();
         assert_eq!((id.sequence, id.lag), (16, 15));
         assert_eq!([second, id.sequence].map(|it| window.slot(it)), [Some(1), Some(2)]);
+    }
+
+    #[test]
+    fn a_full_window_renews_only_its_oldest_request() {
+        let mut window = Window::new(Session::new(1));
+        (0..=u16::MAX).for_each(|_| _ = window.open(7));
+        assert!(window.renew(1).is_none());
+        let (sequence, _) = window.renew(0).unwrap();
+        assert_eq!([0, 1, sequence].map(|it| window.slot(it)), [None, Some(7), Some(7)]);
     }
 
     #[test]

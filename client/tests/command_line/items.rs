@@ -81,7 +81,7 @@ fn each_command_sends_its_verb() {
 }
 
 #[test]
-fn items_are_used_only_where_a_plain_request_cannot_be() {
+fn plain_requests_are_used_for_short_puts_and_for_servers_without_items() {
     let lines = format!(
         "{{\"key\":\"a\",\"value\":\"{}\"}}\n{}\n{}",
         "v".repeat(10_001),
@@ -91,18 +91,22 @@ fn items_are_used_only_where_a_plain_request_cannot_be() {
     let transcripts = [
         transcript("put k", &[0; 10_000], &[Status::Success]),
         transcript("put k", &[0; 10_001], &[Status::Success]),
-        transcript("get k", b"", &[Status::InvalidValue, Status::Success]),
-        transcript("get-many k", b"", &[Status::InvalidValue, Status::Success]),
-        transcript("remove-many LONG", b"", &[Status::Success]),
+        transcript("get k", b"", &[Status::Success]),
+        transcript("get-many k", b"", &[Status::Success]),
+        transcript("remove-many k", b"", &[Status::Success]),
+        transcript("get k --policy 2016", b"", &[Status::UnknownCommand, Status::Success]),
+        transcript("remove k", b"", &[NOT_ACTIVATED, Status::Success]),
         transcript("set-many --ttl 5", lines.as_bytes(), &[Status::Success; 3]),
         transcript("put-many", lines.as_bytes(), &[Status::Success; 3]),
     ];
     expect![[r#"
         put k => plain 1; out: "" err: "" exit: 0
         put k => Set Never 0 0 None; out: "" err: "" exit: 0
-        get k => plain 2; Get Never 0 0 None; out: "42" err: "" exit: 0
-        get-many k => plain 2; Get Never 0 0 None; out: "{\"key\":\"k\",\"value\":\"42\",\"version\":3}\n" err: "" exit: 0
-        remove-many LONG => Remove Never 0 0 None; out: "" err: "" exit: 0
+        get k => Get Never 0 0 None; out: "42" err: "" exit: 0
+        get-many k => Get Never 0 0 None; out: "{\"key\":\"k\",\"value\":\"42\",\"version\":3}\n" err: "" exit: 0
+        remove-many k => Remove Never 0 0 None; out: "" err: "" exit: 0
+        get k --policy 2016 => Get Never 0 0 None; plain 2; out: "" err: "" exit: 0
+        remove k => Remove Never 0 0 None; plain 3; out: "" err: "" exit: 0
         set-many --ttl 5 => Set AfterMs(5000) 0 0 None; Set AfterMs(5000) 0 0 None; Set AfterMs(5000) 0 0 None; out: "" err: "" exit: 0
         put-many => Set Never 0 0 None; plain 1; Set AtMs(1766282874000) 0 0 None; out: "" err: "" exit: 0
     "#]].assert_eq(&transcripts.concat());
@@ -164,7 +168,7 @@ fn a_batch_reports_each_line_or_sends_nothing() {
     }
     shown += &transcript("batch", b"\n", &[]);
     expect![[r#"
-        batch => Set AfterMs(5) 0 0 None; Set Never 18446744073709551615 0 None; Increment Never 0 1 Some(3); plain 2; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n{\"error\":\"the token does not match; the key was written since it was read, or has siblings\",\"key\":\"k\",\"outcome\":\"conflict\"}\n{\"key\":\"k\",\"outcome\":\"success\",\"value\":\"42\"}\n{\"error\":\"no such key\",\"key\":\"k\",\"outcome\":\"no such key\"}\n" err: "" exit: 1
+        batch => Set AfterMs(5) 0 0 None; Set Never 18446744073709551615 0 None; Increment Never 0 1 Some(3); Get Never 0 0 None; out: "{\"key\":\"k\",\"outcome\":\"success\",\"token\":\"7\"}\n{\"error\":\"the token does not match; the key was written since it was read, or has siblings\",\"key\":\"k\",\"outcome\":\"conflict\"}\n{\"key\":\"k\",\"outcome\":\"success\",\"value\":\"42\"}\n{\"error\":\"no such key\",\"key\":\"k\",\"outcome\":\"no such key\"}\n" err: "" exit: 1
         batch => out: "" err: "violet-client: standard input line 5: this operation has no field \"token\". Nothing was sent\n" exit: 2
         batch => out: "" err: "violet-client: standard input line 5: ttl_ms is not a whole number, or is out of range. Nothing was sent\n" exit: 2
         batch => out: "" err: "violet-client: standard input line 5: the key has 0 bytes; 1 to 250 are allowed. Nothing was sent\n" exit: 2

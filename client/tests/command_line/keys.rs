@@ -37,7 +37,7 @@ fn a_value_comes_from_an_argument_a_file_or_standard_input() {
 
 #[test]
 fn a_value_is_written_as_it_is() {
-    let found = |server: Server| server.answer_value(&server.receive(), b"a\nb", -1);
+    let found = |server: Server| server.answer_hit(&server.receive(), b"a\nb", -1);
     check(
         &["get", "key"],
         b"",
@@ -61,7 +61,7 @@ fn a_value_is_written_as_it_is() {
     check(
         &["--json", "get", "key"],
         b"",
-        |server| server.answer_value(&server.receive(), b"\xff\0", 0),
+        |server| server.answer_hit(&server.receive(), b"\xff\0", 0),
         expect![[r#"
             out: "{\"key\":\"key\",\"outcome\":\"success\",\"value_hex\":\"ff00\",\"version\":0}\n"
             err: ""
@@ -100,7 +100,7 @@ fn a_missing_key_is_1() {
 fn who_mixes_up_the_formats_is_told() {
     let other_format = |server: Server| {
         server.answer(&server.receive(), Status::NoSuchKey);
-        server.answer_value(&server.receive(), b"hello", 0);
+        server.answer_hit(&server.receive(), b"hello", 0);
     };
     check(
         &["get", "greeting"],

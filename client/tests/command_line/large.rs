@@ -47,12 +47,7 @@ fn get_reads_the_mebibyte_that_set_wrote() {
     let (address, value) = (server.address().to_string(), "abcd".repeat(LARGE_VALUE_BYTES_MAX / 4));
     let script = Script::play(move || {
         let stored = serve(&listener, b"");
-        let mut is_plain = true;
-        while is_plain {
-            let request = server.receive();
-            server.answer(&request, Status::InvalidValue);
-            is_plain = request.operation().key().is_some();
-        }
+        server.answer(&server.receive(), Status::InvalidValue);
         serve(&listener, &stored);
     });
     assert!(said(&address, "set k", value.as_bytes()).ends_with("exit: 0\n"));

@@ -2,7 +2,8 @@
 
 use expect_test::expect;
 use violet_client::Refusal;
-use violet_client::wire::{Key, Operation, Status};
+use violet_client::wire::Status;
+use violet_client::wire::item::Verb;
 
 use super::{answers, check, run};
 use crate::scripted::Server;
@@ -13,7 +14,7 @@ fn keys_may_come_from_a_dump() {
     for input in ["{\"key\":\"a\"}\n", "\u{feff}{\"key_hex\":\"61\"}\r\n\r\n", dump] {
         let removes = |server: Server| {
             let request = server.receive();
-            assert_eq!(request.operation(), Operation::Remove { key: Key::parse(b"a").unwrap() });
+            assert_eq!((request.item().verb, request.item().name), (Verb::Remove, &b"a"[..]));
             server.answer(&request, Status::Success);
         };
         let success = expect![[r#"
@@ -68,7 +69,7 @@ fn one_deadline_covers_all_keys() {
         ["-s", "SERVER", "--timeout-ms", "3600000", "--deadline-ms", "20", "remove-many", "--file", "-"];
     assert!(run(&server.address().to_string(), &arguments, input.as_bytes()).ends_with("exit: 3\n"));
     while let Some(request) = server.receive_soon() {
-        assert_ne!(request.operation().key(), Key::parse(b"last").ok().as_ref());
+        assert!(!request.bytes.windows(4).any(|bytes| bytes == b"last"));
     }
     let arguments = ["-s", "SERVER", "--timeout-ms", "3600000", "--deadline-ms", "20", "get", "key"];
     assert!(run(&server.address().to_string(), &arguments, b"").ends_with("exit: 3\n"));

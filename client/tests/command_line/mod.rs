@@ -245,7 +245,8 @@ fn control_characters_from_a_server_are_escaped() {
         let server = Server::open();
         let mut program = Command::new(env!("CARGO_BIN_EXE_violet-client"));
         program.args(["--timeout-ms", "60000", "--servers", &server.address().to_string()]).args(command);
-        let script = Script::play(move || server.answer_value(&server.receive(), hostile, 0));
+        let answer = if command[0].starts_with("get") { Server::answer_hit } else { Server::answer_value };
+        let script = Script::play(move || answer(&server, &server.receive(), hostile, 0));
         let out = String::from_utf8(program.output().unwrap().stdout).unwrap();
         script.end();
         assert!(

@@ -128,7 +128,7 @@ fn a_cluster_that_is_not_ready_yet_is_waited_for() {
         b"",
         |server| {
             server.answer(&server.receive(), Status::Overload);
-            server.answer_value(&server.receive(), b"value", 0);
+            server.answer_hit(&server.receive(), b"value", 0);
         },
         expect![[r#"
             out: "value"

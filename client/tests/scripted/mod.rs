@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use violet_cli_support::signals::uninterrupted;
 
-use violet_client::wire::item::{Command, Reply};
+use violet_client::wire::item::{Command, Reply, Verb};
 use violet_client::wire::{
     self, Accept, DATAGRAM_BYTES_MAX, Format, MessageId, Operation, Request, Response, Status, Value,
 };
@@ -96,7 +96,12 @@ impl Server {
         self.answer_value(request, payload.leak(), 0);
     }
 
-    /// Answers a GET.
+    /// Answers an item command that reads a value.
+    pub fn answer_hit(&self, request: &Received, bytes: &'static [u8], version: i32) {
+        self.send(request, &request.hit(bytes, version));
+    }
+
+    /// Answers with this value field.
     pub fn answer_value(&self, request: &Received, bytes: &'static [u8], version: i32) {
         self.send(request, &request.reply(|response| response.value = Some(Value { bytes, version })));
     }
@@ -127,6 +132,15 @@ impl Received {
     /// Its format.
     pub fn format(&self) -> Format {
         self.decoded().format
+    }
+
+    /// The reply to an item command that reads this value.
+    pub fn hit(&self, bytes: &[u8], version: i32) -> Vec<u8> {
+        assert_eq!(self.item().verb, Verb::Get);
+        let (reply, mut datagram) =
+            (Reply { token: 7, ttl_ms: 0, value: Value { bytes, version } }, Vec::new());
+        reply.encode_response(self.format(), self.id(), &mut datagram);
+        datagram
     }
 
     /// A success with these changes, as bytes.

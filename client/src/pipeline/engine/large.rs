@@ -5,11 +5,11 @@
 use super::{Attempts, Engine, Lane, Slot, TcpAttempt, Transport};
 use crate::pipeline::Output;
 use crate::pipeline::streams::{End, Job, Timeouts};
-use crate::prepared::{Kind, Owned, Prepared};
+use crate::prepared::{Owned, Prepared};
 use crate::results::ItemError;
 use crate::wire::batch::pieces::limited_read_id;
 use crate::wire::session::SessionId;
-use crate::wire::{self, Accept, MessageId, item};
+use crate::wire::{MessageId, item};
 
 /// The most servers to which one operation tries a stream.
 const STREAM_SERVERS_MAX: usize = 5;
@@ -130,12 +130,11 @@ impl Engine {
         self.complete(index, result);
     }
 
-    /// Retries a read whose value is too long for its transport: a plain GET becomes an item Get, and an item Get moves
-    /// to a stream. Returns false if there is no larger transport.
+    /// Moves a read whose value is too long for a datagram to a stream. Returns false if there is none.
     #[cold]
     pub(super) fn move_up(&mut self, index: usize) -> bool {
-        let Slot { kind, transport, sequence, id, server, .. } = self.slots[index];
-        if kind != Kind::Get && (!self.has_streams || transport == Transport::Fragments) {
+        let Slot { transport, sequence, id, server, .. } = self.slots[index];
+        if !self.has_streams || transport == Transport::Fragments {
             return false;
         }
         if matches!(transport, Transport::Stream { .. }) {
@@ -149,38 +148,28 @@ impl Engine {
             self.backoffs.retain(|&(_, paused)| paused != sequence);
         }
         self.detach(index);
-        let (slot, format) = (&mut self.slots[index], self.options.format);
+        let slot = &mut self.slots[index];
         // Further replies to the old request must not match. The session of a read has no other meaning.
         let old = SessionId::of(id).expect("the window issued it");
         (slot.id, slot.attempts) =
             (SessionId { session: old.session + 1, ..old }.encode(), Attempts::default());
-        let has_stream =
-            matches!(slot.tcp_attempt, TcpAttempt::First | TcpAttempt::Racing | TcpAttempt::Last);
-        if has_stream {
-            slot.tcp_attempt = if kind == Kind::Get { TcpAttempt::Racing } else { TcpAttempt::Last };
-        }
-        if kind == Kind::Get {
-            let datagram = std::mem::take(&mut slot.datagram);
-            let request = wire::decode_request(&datagram, Accept::Auto).expect("it was encoded here");
-            let prepared = Prepared::long_get(request.operation.key().expect("it is a GET").as_bytes());
-            (slot.kind, self.has_long_values) = (prepared.kind, true);
-            prepared.encode_item(format, slot.id, &mut slot.datagram);
-            self.enqueue(index);
-        } else if !has_stream {
+        if matches!(slot.tcp_attempt, TcpAttempt::First | TcpAttempt::Racing | TcpAttempt::Last) {
+            slot.tcp_attempt = TcpAttempt::Last;
+        } else {
             self.move_to_stream(index);
         }
         true
     }
 
-    /// The ID under which a read is sent alone, so that its reply needs no IP fragments. It differs after [`Self::move_up`].
+    /// The ID under which a read is sent alone, so that its reply needs no IP fragments.
     pub(super) fn limited_id(&self, index: usize) -> Option<MessageId> {
         Some(limited_read_id(self.single_limit()? as u16, self.read_number(index)?))
     }
 
     fn read_number(&self, index: usize) -> Option<u64> {
         let slot = &self.slots[index];
-        let number = u64::from(slot.kind.is_item()) << u32::BITS | u64::from(slot.sequence);
-        (slot.kind.is_read() && slot.transport == Transport::Datagram).then_some(self.read_salt ^ number)
+        let number = self.read_salt ^ u64::from(slot.sequence);
+        (slot.kind.is_read() && slot.transport == Transport::Datagram).then_some(number)
     }
 
     /// The operation that has this [`Self::limited_id`] under any limit, or whose pieces have this ID.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::path::WIDE_ATTEMPTS;
-use super::{Batching, Engine, Flight, Kind, TcpAttempt};
+use super::{Batching, Engine, Flight, Slot, TcpAttempt};
 use crate::exchange::{Backoff, RESEND_AGE_MAX};
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
 use crate::results::{Error, duplicate_io};
@@ -175,9 +175,13 @@ impl Engine {
         index: usize,
         wait_ms: Option<i32>,
     ) {
-        let slot = &mut self.slots[index];
         // An operation without a flight already has a retry scheduled.
-        let Some(number) = slot.flight else { return };
+        let Some(number) = self.slots[index].flight else { return };
+        let kind = self.slots[index].kind;
+        if wait_ms.is_none() && (kind.is_item() || kind.is_scan()) && self.skip_backoff(now, server, index) {
+            return;
+        }
+        let slot = &mut self.slots[index];
         let (policy, is_patient) = (&self.options.policy, self.options.patient);
         let wait_ms = Backoff::wait_ms(wait_ms, is_patient);
         if let Some(until) =
@@ -195,6 +199,51 @@ impl Engine {
         }
     }
 
+    /// Suspects a node that refuses without naming a wait, as an outnumbered one does. Returns whether the operation has gone on to a
+    /// healthy server, under the same ID.
+    fn skip_backoff(&mut self, now: Duration, from: SocketAddr, index: usize) -> bool {
+        let Slot { hash, kind, server: asked, .. } = self.slots[index];
+        let refuser = self.router.index(from).unwrap_or(asked);
+        self.suspect(now, refuser);
+        let may_skip = self.may_fail_over() && self.router.is_healthy(self.router.route(hash, kind, 0, 0));
+        let attempts = &mut self.slots[index].attempts;
+        // A late refusal says nothing about the current attempt.
+        attempts.may_have_executed |= refuser != asked;
+        // Any reply clears a suspect, so only this count keeps the operation from circling.
+        if !may_skip || self.router.server_count() <= attempts.skipped_backoffs as usize + 1 {
+            return false;
+        }
+        (attempts.batch_timeouts, attempts.single_timeouts) = (0, 0);
+        attempts.skipped_backoffs += 1;
+        attempts.retries += 1;
+        self.requeue(index);
+        true
+    }
+
+    /// Avoids a server that has refused a request on a stream.
+    pub(in crate::pipeline) fn on_stream_overload(&mut self, now: Duration, address: SocketAddr) {
+        if let Some(server) = self.router.index(address) {
+            self.suspect(now, server);
+        }
+    }
+
+    fn suspect(&mut self, now: Duration, server: usize) {
+        if self.router.suspect(now, server) {
+            self.reroute(server);
+        }
+    }
+
+    /// Reroutes what is queued for suspects, now that another server answers. While writes stall after a crash, the live nodes
+    /// time out too, so operations may have been queued for the dead one.
+    #[cold]
+    pub(super) fn leave_suspects(&mut self) {
+        for server in 0..self.links.len() {
+            if !self.router.is_healthy(server) {
+                self.reroute(server);
+            }
+        }
+    }
+
     fn on_backoff_end(&mut self, ended_at: Duration, index: usize) {
         let slot = &mut self.slots[index];
         let attempts = &mut slot.attempts;
@@ -205,17 +254,16 @@ impl Engine {
             || match (self.batching, self.single_call) {
                 (Batching::Supported, _) => false,
                 (_, Some(call)) => !call.keeps_id && (slot.kind.is_read() || !attempts.may_have_executed),
-                (Batching::Unknown(_), None) => slot.kind == Kind::Get,
+                (Batching::Unknown(_), None) => slot.kind.is_read(),
                 (Batching::Unsupported, None) => true,
             };
         // Under a new ID, a counter could step twice, and a stream would not find its read.
         if needs_new_id
-            && !slot.kind.is_item()
+            && (slot.kind.suits_course_server() || slot.kind.is_scan())
             && slot.tcp_attempt != TcpAttempt::Racing
-            && !self.window.is_full()
+            && let Some(renewed) = self.window.renew(slot.sequence)
         {
-            self.window.close(slot.sequence);
-            (slot.sequence, slot.id) = self.window.open(index);
+            (slot.sequence, slot.id) = renewed;
             wire::replace_id(self.options.format, &mut slot.datagram, slot.id);
             // Under the old ID, the overload reply could be a duplicate of one to an earlier attempt.
             if !slot.attempts.may_have_executed {

@@ -16,7 +16,7 @@ use crate::pipeline::streams::End;
 use crate::pipeline::types::DEFAULT_IN_FLIGHT_BYTES;
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Ticket};
 use crate::prepared::{Owned, Prepared};
-use crate::wire::{self, Accept, item};
+use crate::wire::item;
 
 /// Without loss, pieces are faster for values of up to this length.
 const PIECES_BYTES_MAX: usize = 4 << 10;
@@ -61,8 +61,6 @@ pub(super) struct TcpAttempts {
     lengths: Vec<(u32, u32)>,
     last_length: usize,
     may_exceed_window: bool,
-    /// A node has refused the item command that stands for a plain GET.
-    refuses_plain: bool,
 }
 
 impl TcpAttempts {
@@ -225,22 +223,19 @@ impl Engine {
 
     fn may_try_tcp(&self, index: usize) -> bool {
         let Slot { kind, transport, tcp_attempt, .. } = self.slots[index];
+        // A write cannot return from a stream, and only datagrams have the fallback to a plain command.
         self.has_streams
             && (transport, tcp_attempt) == (Transport::Datagram, TcpAttempt::None)
-            && (kind.is_item() || (kind == Kind::Get && !self.tcp_attempts.refuses_plain))
+            && kind.is_item()
+            && (kind.is_read() || !kind.suits_course_server())
             && self.batching != Batching::Unsupported
     }
 
     fn begin_tcp_attempt(&mut self, index: usize, tcp_attempt: TcpAttempt) {
         let slot = &mut self.slots[index];
-        let command = if slot.kind == Kind::Get {
-            let request = wire::decode_request(&slot.datagram, Accept::Auto).expect("it was encoded here");
-            Owned::new(Prepared::long_get(request.operation.key().expect("it is a GET").as_bytes()))
-        } else {
-            let (_, arguments) =
-                item::Command::decode(self.options.format, &slot.datagram).expect("it was encoded here");
-            Owned::new(Prepared { kind: slot.kind, arguments })
-        };
+        let (_, arguments) =
+            item::Command::decode(self.options.format, &slot.datagram).expect("it was encoded here");
+        let command = Owned::new(Prepared { kind: slot.kind, arguments });
         slot.tcp_attempt = tcp_attempt;
         self.stream_commands.insert(slot.sequence, command);
         self.stream_queue.push_back(slot.sequence);
@@ -326,8 +321,7 @@ impl Engine {
                 return Some(end);
             }
             End::Answered(_) | End::Failed(_) if !slot.kind.is_read() => return Some(end),
-            End::Answered(Err(_)) => self.tcp_attempts.refuses_plain |= slot.kind == Kind::Get,
-            End::NoStream(_) | End::Failed(_) => {}
+            End::Answered(Err(_)) | End::NoStream(_) | End::Failed(_) => {}
         }
         if tcp_attempt != TcpAttempt::Racing {
             self.enqueue(index);

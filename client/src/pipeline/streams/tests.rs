@@ -371,6 +371,22 @@ fn a_write_that_was_sent_is_neither_resent_late_nor_as_a_datagram() {
 }
 
 #[test]
+fn a_refused_write_tries_each_server_without_a_pause() {
+    let refuses = Node::Answers(Status::Overload);
+    World::new(&[refuses, refuses, WORKING], None).set(MIB).check(expect![[r#"
+        0 connect n0
+        0 n0 gets 1 to start by 5000
+        0 connect n1
+        0 Overloaded(n0)
+        0 n1 gets 1 to start by 4999
+        0 connect n2
+        0 Overloaded(n1)
+        0 n2 gets 1 to start by 4999
+        0 Ok(Stored(7))
+    "#]]);
+}
+
+#[test]
 fn a_slow_upload_gets_one_attempt_with_more_time() {
     World::new(&[Node::Answers(TOO_LATE), Node::Crashes], None).set(MIB).check(expect![[r#"
         0 connect n0

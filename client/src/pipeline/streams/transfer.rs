@@ -155,6 +155,10 @@ impl Transfer {
             Status::Overload => {
                 self.was_overloaded = true;
                 self.on_lost(now, stream, timeouts);
+                // The pauses begin once every server has had its turn.
+                if (self.attempts as usize) < self.job.servers.len() {
+                    self.round_at = now;
+                }
             }
             TOO_LATE => {
                 self.end_attempt(now, stream, timeouts);

@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::scramble;
 use crate::wire::batch::request_pieces::{self, Piece};
 use crate::wire::cluster::{ClusterTag, TAG_OFFSET};
+use crate::wire::item::{self, NOT_ACTIVATED, Verb};
 use crate::wire::placement::{TableMember, TableShape, encode_page};
 use crate::wire::session::SessionId;
 use crate::wire::{self, Accept, Key, MessageId, Operation, Request, Response, Status, Value, batch};
@@ -21,7 +22,7 @@ pub(crate) enum Dialect {
     Current,
     /// It takes batches, but has no tag, sessions or pieces.
     Basic,
-    /// It answers extensions with this status, or not at all.
+    /// It answers item commands with "unknown command", and other extensions with this status or not at all.
     Course(Option<Status>),
 }
 
@@ -33,6 +34,13 @@ pub(crate) struct Cluster {
     pub(crate) generation: u8,
     pub(crate) overload_percent: u64,
     pub(crate) caches_overload: bool,
+    /// The nodes that refuse item commands as overloaded, and how often they have done so.
+    pub(crate) outnumbered: Vec<SocketAddr>,
+    pub(crate) refusals: usize,
+    /// The nodes that answer item commands with "not activated".
+    pub(crate) unactivated: Vec<SocketAddr>,
+    /// The nodes at which a plain GET or REMOVE arrived.
+    pub(crate) asked_plainly: BTreeSet<SocketAddr>,
     pub(crate) ignored_key: Option<Key>,
     pub(crate) writes_executed: usize,
     pub(crate) batches: usize,
@@ -44,7 +52,8 @@ pub(crate) struct Cluster {
     store: BTreeMap<Key, (Vec<u8>, i32)>,
     records: BTreeMap<u64, Status>,
     acknowledged: BTreeMap<u64, u32>,
-    refused: BTreeSet<MessageId>,
+    /// The replies that a course server has cached by ID.
+    refused: BTreeMap<MessageId, Status>,
     pieces: BTreeMap<(SocketAddr, String), BTreeMap<u8, Vec<u8>>>,
 }
 
@@ -67,7 +76,9 @@ impl Cluster {
         let request = wire::decode_request(datagram, Accept::Auto).unwrap();
         let success = |bytes: &[u8]| reply(&request, Status::Success, Some(Value { bytes, version: 0 }));
         match (request.operation, self.dialect) {
-            (operation, _) if operation.key().is_some() => Vec::from_iter(self.execute(node, datagram)),
+            (operation, _) if operation.key().is_some() || operation.command() == item::COMMAND => {
+                Vec::from_iter(self.execute(node, datagram))
+            }
             (Operation::IsAlive, _) => vec![reply(&request, Status::Success, None)],
             (_, Dialect::Course(status)) => {
                 Vec::from_iter(status.map(|status| reply(&request, status, None)))
@@ -137,16 +148,30 @@ impl Cluster {
 
     fn execute(&mut self, node: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
         let request = wire::decode_request(datagram, Accept::Auto).unwrap();
-        let key = request.operation.key().filter(|&&key| Some(key) != self.ignored_key)?;
+        let is_item = request.operation.command() == item::COMMAND;
+        let operation = match is_item.then(|| item::Command::decode(request.format, datagram).unwrap()) {
+            Some((key, item::Command { verb: Verb::Get, .. })) => Operation::Get { key },
+            Some((key, item::Command { verb: Verb::Remove, .. })) => Operation::Remove { key },
+            Some(other) => unreachable!("the model has no {other:?}"),
+            None => request.operation,
+        };
+        if !is_item && !matches!(operation, Operation::Put { .. }) {
+            self.asked_plainly.insert(node);
+        }
+        let key = operation.key().filter(|&&key| Some(key) != self.ignored_key)?;
         let partition = (xxh3_64(key.as_bytes()) >> (64 - PARTITIONS_LOG2)) as usize;
         self.serving.insert(node);
         self.forwarded += usize::from(node != self.members[partition % self.members.len()]);
-        if self.below(100) < self.overload_percent || self.refused.contains(&request.id) {
-            self.refused.extend(self.caches_overload.then_some(request.id));
-            return Some(reply(&request, Status::Overload, None));
+        if let Some(refusal) = self.refusal(node, &request) {
+            return Some(refusal);
         }
-        let Some((key, value)) = request.operation.as_mutation() else {
-            let value = self.store.get(key).map(|(bytes, version)| Value { bytes, version: *version });
+        let Some((key, value)) = operation.as_mutation() else {
+            let (mut value, mut field) =
+                (self.store.get(key).map(|(bytes, version)| Value { bytes, version: *version }), Vec::new());
+            if let Some(stored) = value.filter(|_| is_item) {
+                item::Reply { token: 1, ttl_ms: 0, value: stored }.encode(&mut field);
+                value = Some(Value { bytes: &field, version: 0 });
+            }
             return Some(reply(&request, value.map_or(Status::NoSuchKey, |_| Status::Success), value));
         };
         let id = SessionId::of(request.id).unwrap();
@@ -162,6 +187,32 @@ impl Cluster {
             if existed || value.is_some() { Status::Success } else { Status::NoSuchKey }
         });
         Some(reply(&request, *status, None))
+    }
+
+    /// The reply to a request that the node does not execute.
+    fn refusal(&mut self, node: SocketAddr, request: &Request<'_>) -> Option<Vec<u8>> {
+        let is_item = request.operation.command() == item::COMMAND;
+        if is_item && self.outnumbered.contains(&node) {
+            let mut bytes = Vec::new();
+            wire::encode_response(
+                request.format,
+                &Response::of_status(request.id, Status::Overload),
+                &mut bytes,
+            );
+            self.refusals += 1;
+            return Some(bytes);
+        }
+        let status = if self.below(100) < self.overload_percent {
+            self.refused.extend(self.caches_overload.then_some((request.id, Status::Overload)));
+            Status::Overload
+        } else if is_item && matches!(self.dialect, Dialect::Course(_)) {
+            *self.refused.entry(request.id).or_insert(Status::UnknownCommand)
+        } else if is_item && self.unactivated.contains(&node) {
+            NOT_ACTIVATED
+        } else {
+            *self.refused.get(&request.id)?
+        };
+        Some(reply(request, status, None))
     }
 }
 

@@ -8,6 +8,7 @@ use super::cluster::Cluster;
 use super::guard::Guard;
 use crate::pipeline::{Command, Datagrams, Engine, Flush, Options, Output, Ticket};
 use crate::wire::cluster::ClusterTag;
+use crate::wire::{self, Accept, Operation, Request, batch};
 use crate::{Error, Stored};
 
 /// An address in the documentation range, so that it is not loopback. No socket is involved.
@@ -26,6 +27,8 @@ pub(super) struct World {
     /// The chance of loss, of duplication and of a delay of up to 400 ms, each.
     pub(super) fault_percent: u64,
     pub(super) dead: Vec<SocketAddr>,
+    /// Until then the nodes answer only probes and placement requests. They hold a request for 2 s, and a batch for 1 s.
+    pub(super) stalled_until: Duration,
     /// The addresses that another cluster has taken, and the datagrams that it would have executed.
     pub(super) foreign: Vec<SocketAddr>,
     pub(super) strays: usize,
@@ -68,6 +71,7 @@ impl World {
             extra_delays: BTreeMap::new(),
             fault_percent: 0,
             dead: Vec::new(),
+            stalled_until: Duration::ZERO,
             foreign: Vec::new(),
             strays: 0,
             is_firewalled: false,
@@ -124,7 +128,7 @@ impl World {
                 self.model.insert(key.into(), Stored { bytes: value.into(), version });
                 Some(Output::Done)
             }
-            _ => unreachable!("the model has only plain commands"),
+            _ => unreachable!("the model has only gets, puts and removes"),
         };
         self.writes += usize::from(!matches!(command, Command::Get(_)));
         self.expected.insert(self.engine.submit(command).unwrap(), expected.unwrap_or(Output::NoSuchKey));
@@ -193,6 +197,9 @@ impl World {
             self.longest_reply = self.longest_reply.max(datagram.len());
             return self.engine.on_datagram(self.now, node, &datagram);
         }
+        if self.now < self.stalled_until && self.hold(node, &datagram) {
+            return;
+        }
         let (tag, datagram) =
             ClusterTag::split(&datagram).map_or((None, &datagram[..]), |(tag, rest)| (Some(tag), rest));
         match tag {
@@ -206,6 +213,21 @@ impl World {
         for reply in admitted.map_or_else(|refusal| refusal, |request| self.cluster.handle(node, request)) {
             self.carry(node, false, &reply);
         }
+    }
+
+    /// Returns whether the stall affects this request.
+    fn hold(&mut self, node: SocketAddr, datagram: &[u8]) -> bool {
+        let request = ClusterTag::split(datagram).map_or(datagram, |(_, rest)| rest);
+        let Request { id, operation, .. } = wire::decode_request(request, Accept::Auto).unwrap();
+        if matches!(operation, Operation::IsAlive | Operation::GetPlacement { .. }) {
+            return false;
+        }
+        let limit = Duration::from_secs(if batch::reply_datagram_bytes(id).is_some() { 1 } else { 2 });
+        if self.stalled_until <= self.now + limit {
+            let arrival = (self.stalled_until, self.cluster.below(u64::MAX));
+            self.network.insert(arrival, (node, true, datagram.into()));
+        }
+        true
     }
 
     fn carry(&mut self, node: SocketAddr, is_request: bool, datagram: &[u8]) {
