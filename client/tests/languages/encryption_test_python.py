@@ -31,7 +31,7 @@ from encryption_fakes import (
 )
 from python_fakes import StreamNode, greeting
 from test_python_cluster import LENGTHS, WAITS
-from test_violet import KEY, KEY_FILE, PATIENT, SERVERS, id_of, reply, violet
+from test_violet import KEY, KEY_FILE, PATIENT, SERVERS, hit, id_of, reply, violet
 
 LARGE = bytes(59_001)
 PLANTED = b"planted-secret"
@@ -214,7 +214,7 @@ class Datagrams(Case):
     def test_a_late_reply_of_the_previous_session_counts(self):
         def script(datagram):
             reset = datagram[:16] + b"\x38" + challenge(decrypt(datagram))
-            return [reset, encrypt(datagram, reply(decrypt(datagram), value=b"late"))]
+            return [reset, encrypt(datagram, hit(decrypt(datagram), b"late"))]
 
         self.answer_once(script)
         self.assertEqual(self.client.get("k"), b"late")

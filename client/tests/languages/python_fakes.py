@@ -23,6 +23,12 @@ def fields(datagram):
     return violet._fields(violet._fields(datagram)[2])
 
 
+def key_of(datagram: bytes) -> bytes:
+    """The key of an item command."""
+    command = fields(datagram)[3]
+    return command[39 : 39 + command[2]]
+
+
 def succeed(datagram):
     """The script of a healthy node, in which every key has the value "v"."""
     requests = batched(datagram)

@@ -6,7 +6,7 @@ import struct
 import unittest
 from unittest import mock
 
-from python_fakes import STORED, Network, fields, succeed
+from python_fakes import STORED, Network, fields, key_of, succeed
 from test_violet import batch_reply, batched, id_of, reply, violet
 
 ONE, THREE = "127.0.0.1:1", "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3"
@@ -28,11 +28,11 @@ class Failover(unittest.TestCase):
         for _ in range(100):
             client.get("k")
             network.now += 1
-        self.assertEqual(network.ports(violet._GET).count(3), 2)
+        self.assertEqual(network.ports(violet._ITEM).count(3), 2)
         network.nodes[3] = succeed
         for _ in range(30):
             client.get("k")
-        self.assertGreater(network.ports(violet._GET).count(3), 2)
+        self.assertGreater(network.ports(violet._ITEM).count(3), 2)
 
     def test_a_round_of_probes_is_limited(self):
         network = Network(self, {1: succeed})
@@ -48,7 +48,7 @@ class Failover(unittest.TestCase):
         network.rtt = 0.01
 
         def challenge(request):
-            return [reply(request, 0x30, bytes(16))] if fields(request)[1] == violet._GET else []
+            return [reply(request, 0x30, bytes(16))] if fields(request)[1] == violet._ITEM else []
 
         def send(datagram, address):
             if datagram.startswith(violet._SEAL_MAGIC):
@@ -78,7 +78,7 @@ class Failover(unittest.TestCase):
             self.assertAlmostEqual(network.now - start, 0.4)
             network.sent.clear()
             call(argument)
-            self.assertEqual(len(network.ports(violet._GET) + network.ports(violet._BATCH)), 1)
+            self.assertEqual(len(network.ports(violet._ITEM) + network.ports(violet._BATCH)), 1)
 
     def test_a_node_gets_a_second_copy_late_enough_to_relay_it_and_the_patience_stays(self):
         network = Network(self, dict.fromkeys([1, 2, 3], succeed))
@@ -86,7 +86,7 @@ class Failover(unittest.TestCase):
         client.get("k")
         network.nodes, network.sent = {}, []
         self.assertRaises(violet.TimedOut, client.get, "k")
-        first, second, *_ = [sent for sent in network.sent if sent.command == violet._GET]
+        first, second, *_ = [sent for sent in network.sent if sent.command == violet._ITEM]
         self.assertEqual(first.port, second.port)
         self.assertTrue(0.08 < second.at - first.at < 0.1)
         self.assertAlmostEqual(network.now, sum(violet.WAITS), delta=0.02)
@@ -151,7 +151,7 @@ class Routing(unittest.TestCase):
         self.assertEqual(network.ports(violet._ITEM), [1] * violet._HASH_AFTER_USES + [2])
         network.sent.clear()
         client.remove_many(map(str, range(100)))
-        partitions = [{violet._xxh3(fields(one)[2]) >> 63 for one in batched(sent.datagram)} for sent in network.sent]
+        partitions = [{violet._xxh3(key_of(one)) >> 63 for one in batched(sent.datagram)} for sent in network.sent]
         self.assertEqual(partitions, [{sent.port - 1} for sent in network.sent])
 
     def test_a_member_that_dies_or_refuses_fails_no_call(self):
@@ -160,7 +160,7 @@ class Routing(unittest.TestCase):
             client = self.warm_client()
             network.nodes[2] = script
             self.assertEqual(client.get(b"\0"), b"v")
-            self.assertEqual(set(network.ports(violet._GET)), {1, 2})
+            self.assertEqual(set(network.ports(violet._ITEM)), {1, 2})
 
     def test_a_learned_member_replaces_a_listed_node_that_has_died_or_left(self) -> None:
         def calls() -> None:
@@ -213,38 +213,27 @@ def piece(whole, start, end):
 
 
 class Commands(unittest.TestCase):
-    def test_only_long_keys_and_values_need_item_commands(self):
+    def test_only_a_put_within_the_course_limits_is_a_plain_command(self):
         network = Network(self, {1: succeed})
         client = violet.Client(ONE)
         for key in ("k" * 32, "k" * 33):
             self.assertEqual([client.put(key, bytes(10_000)), client.get(key), client.remove(key)], [None, b"v", True])
         client.put("k", bytes(10_001))
-        self.assertEqual([sent.command for sent in network.sent], [1, 2, 3] + [violet._ITEM] * 4)
+        self.assertEqual([sent.command for sent in network.sent], [1] + [violet._ITEM] * 6)
 
-    def test_a_long_value_is_read_as_an_item_in_overlapping_pieces(self):
+    def test_a_long_value_is_read_in_overlapping_pieces(self):
         def script(request):
-            if fields(request)[1] == violet._GET:
-                return [reply(request, 7)] * 2
             whole, batch = reply(request, value=STORED + value), request.replace(b"VRead", b"VBtch")
             cuts = [(800, 2_000), (0, 400), (0, 400), (0, 100), (300, 800)]
             return [batch_reply(batch, [(0x80, piece(whole, *cut))]) for cut in cuts]
 
         value, network = bytes(range(256)) * 4, Network(self, {1: script})
         self.assertEqual(violet.Client(ONE, datagram_bytes=600).get("k"), value)
-        self.assertEqual([id_of(sent.datagram)[:8] for sent in network.sent], [b"\xf5VRead\x02\x58"] * 2)
-
-    def test_get_starts_with_an_item_command_while_the_cluster_has_them(self) -> None:
-        network, client = Network(self, {}), violet.Client(ONE)
-        for code in (5, violet.NOT_ACTIVATED):
-            network.nodes[1], network.sent = succeed, []
-            self.assertEqual([client.set("k", "v"), client.get("k")], [7, b"v"])
-            network.nodes[1] = lambda one, code=code: [reply(one, code)] if fields(one)[1] == 0x2B else succeed(one)
-            self.assertEqual([client.get("k"), client.get("k")], [b"v"] * 2)
-            self.assertEqual([sent.command for sent in network.sent], [violet._ITEM] * 3 + [violet._GET] * 2)
+        self.assertEqual([id_of(sent.datagram)[:8] for sent in network.sent], [b"\xf5VRead\x02\x58"])
 
     def test_a_lost_piece_of_a_reply_costs_no_timeout(self) -> None:
         def script(request: bytes) -> list[bytes]:
-            whole, batch = reply(request, value=bytes(800)), request.replace(b"VRead", b"VBtch")
+            whole, batch = reply(request, value=STORED + bytes(800)), request.replace(b"VRead", b"VBtch")
             return [batch_reply(batch, [(0x80, piece(whole, *cuts.pop()))])]
 
         cuts, network = [(0, 500), (500, 1_000)], Network(self, {1: script})

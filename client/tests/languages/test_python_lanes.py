@@ -264,7 +264,7 @@ class Windows(Case):
         self.stream.greeted_at = 0
 
     def submit(self, count: int, weight: int, deadline: float = math.inf) -> violet._Run:
-        run = violet._Run([violet._item_command(b"k", None)] * count, violet._READS, weight, deadline)
+        run = violet._Run([violet.Op.get("k")._value] * count, violet._READS, weight, deadline)
         self.stream.submit(run, mock.Mock(is_cancelled=lambda _: False))
         return run
 

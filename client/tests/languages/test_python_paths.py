@@ -34,7 +34,7 @@ class Sizes(unittest.TestCase):
 
     def test_a_read_asks_for_small_replies(self) -> None:
         network = Network(self, {1: lambda one: succeed(one) if id_of(one)[:8] == b"\xf5VRead\x04\xd0" else []})
-        self.assertEqual([violet.Client(ONE).get("k"), len(network.ports(violet._GET))], [b"v", 3])
+        self.assertEqual([violet.Client(ONE).get("k"), len(network.ports(violet._ITEM))], [b"v", 3])
 
     def test_pieces_of_attempts_with_different_ttls_are_joined(self) -> None:
         def script(request: bytes) -> list[bytes]:
@@ -105,7 +105,7 @@ class Timeouts(unittest.TestCase):
         for _ in range(3):
             network.sent.clear()
             client.get("k")
-        self.assertEqual(network.ports(violet._GET), [1])
+        self.assertEqual(network.ports(violet._ITEM), [1])
 
     def test_a_pause_of_the_process_is_no_outage_unless_it_recurs(self) -> None:
         def receive(limit: int) -> tuple[bytes, tuple[str, int]]:

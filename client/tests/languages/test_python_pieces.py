@@ -94,9 +94,9 @@ class Pieces(unittest.TestCase):
     def test_a_rejection_turns_off_only_pieces_and_only_for_a_while(self):
         for code in (5, 0x21):
             client = self.start(lambda one, code=code: [reply(one, code)] if fields(one)[1] == PIECE else succeed(one))
-            for seconds, pieces in [(0, 2), (29, 0), (1, 2)]:
+            for seconds, pieces in [(0, 3), (29, 0), (1, 3)]:
                 self.network.now += seconds
-                self.assertEqual(self.commands(client.get_many, map(str, range(40))), [PIECE] * pieces + [BATCH] * 2)
+                self.assertEqual(self.commands(client.get_many, map(str, range(40))), [PIECE] * pieces + [BATCH] * 3)
             self.assertLess(self.network.now, 30.01)
 
     def test_a_write_that_may_have_executed_never_moves_to_a_stream(self):

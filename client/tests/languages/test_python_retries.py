@@ -4,7 +4,7 @@ import unittest
 from unittest import mock
 
 from python_fakes import Network, succeed
-from test_violet import PATIENT, batched, id_of, reply, violet
+from test_violet import PATIENT, batched, hit, id_of, reply, violet
 
 ONE, TWO, THREE = "127.0.0.1:1", "127.0.0.1:1,127.0.0.1:2", "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3"
 
@@ -19,7 +19,7 @@ class Retries(unittest.TestCase):
         for waits, expected in [((0.001,) * 5, [0, 0, 2, 3, 2, 0, 3]), ((0.001,) * 2, [0, 0, 2])]:
             network.sent.clear()
             self.assertRaises(violet.TimedOut, violet.Client(THREE, waits).remove, "key")
-            ports = network.ports(violet._REMOVE)
+            ports = network.ports(violet._ITEM)
             self.assertEqual([ports.index(port) for port in ports], expected)
             self.assertEqual(len(set(datagrams(network))), 1)
 
@@ -64,7 +64,7 @@ class Retries(unittest.TestCase):
 
     def test_an_overloaded_server_is_left_alone_as_long_as_it_wants(self):
         def script(request):
-            return [reply(request, 3, wait=80)] * 2 if len(network.sent) == 1 else [reply(request, value=b"now")]
+            return [reply(request, 3, wait=80)] * 2 if len(network.sent) == 1 else [hit(request, b"now")]
 
         network = Network(self, {1: script})
         self.assertEqual(violet.Client(ONE, PATIENT).get("key"), b"now")

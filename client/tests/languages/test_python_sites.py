@@ -39,7 +39,7 @@ class Sites(unittest.TestCase):
         for key in KEYS:
             self.client.get(key)
             self.client.put(key, "v")
-        self.assertEqual([set(self.network.ports(command)) for command in (violet._GET, violet._PUT)], [reads, writes])
+        self.assertEqual([set(self.network.ports(command)) for command in (violet._ITEM, violet._PUT)], [reads, writes])
 
     def test_calls_follow_the_nearest_nodes_through_route_changes_and_failures(self) -> None:
         self.start(1, 2, 3, 4)
@@ -60,7 +60,7 @@ class Sites(unittest.TestCase):
                 for key in KEYS * 3:
                     self.client.get(key)
                     self.network.now += pause
-                self.assertNotIn(1, self.network.ports(violet._GET)[-100:])
+                self.assertNotIn(1, self.network.ports(violet._ITEM)[-100:])
 
     def test_batches_use_the_nearest_node_also_if_it_is_not_listed(self) -> None:
         for ports, routing in [((1, 2, 3), False), ((1,), True)]:

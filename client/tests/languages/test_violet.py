@@ -213,6 +213,11 @@ def id_of(datagram):
     return datagram[2:18]
 
 
+def hit(datagram: bytes, value: bytes = b"") -> bytes:
+    """The reply to an item command that reads this value."""
+    return reply(datagram, value=bytes(20) + value)
+
+
 def reply(datagram, status=0, value=None, wait=None):
     """A reply to a request."""
     payload = b"\x08" + violet._varint(status)
@@ -252,7 +257,7 @@ def verifying(datagram: bytes) -> list:
     if request == datagram:
         return [reply(request, 0x30, os.urandom(16))]
     entries = [struct.pack("<BH", place, 31) + reply(one) for place, one in enumerate(batched(request) or [])]
-    return [reply(request, value=entry + b"\xff" * 5) for entry in entries] or [reply(request)]
+    return [reply(request, value=entry + b"\xff" * 5) for entry in entries] or [hit(request)]
 
 
 class Scripted(unittest.TestCase):
@@ -263,7 +268,7 @@ class Scripted(unittest.TestCase):
 
     def test_damaged_and_foreign_replies_are_passed_over(self):
         def script(request):
-            right = reply(request, value=b"right")
+            right = hit(request, b"right")
             damaged = bytearray(right)
             damaged[24] ^= 1
             foreign = reply(b"\x0a\x10" + bytes(16), value=b"foreign")
@@ -295,7 +300,7 @@ class Scripted(unittest.TestCase):
             client.get("key")
             client._idle[0].grants[server.address].received_at -= 60
             client.get("key")
-            server.script = lambda request: [request[:16] + b"\x05"] * (request[0] == 0xF5) + [reply(unsealed(request))]
+            server.script = lambda request: [request[:16] + b"\x05"] * (request[0] == 0xF5) + [hit(unsealed(request))]
             client.get("key")
             client.get("key")
             self.assertEqual([request[0] == 0xF5 for request in server.received], [0, 1, 0, 1, 1, 0])
@@ -318,7 +323,7 @@ class Scripted(unittest.TestCase):
             client._list([one._replace(is_loopback=False) for one in client._servers])
             client._pieces_from = float("inf")
             self.assertEqual(client.remove_many(map(str, range(100))), [True] * 100)
-            self.assertEqual(len(server.received), 2 * 4)
+            self.assertEqual(len(server.received), 2 * 8)
             self.assertLessEqual(max(map(len, server.received)), 1232)
             self.assertEqual(id_of(server.received[0])[:8], b"\xf5VBtch" + struct.pack(">H", 1232))
             for options in [{"datagram_bytes": 511}, {"datagram_bytes": 59_001}, {"deadline": 0}, {"waits": ()}]:
@@ -346,7 +351,7 @@ class Scripted(unittest.TestCase):
             self.assertEqual(send.call_count, 3)
 
     def test_a_mixed_list_fails_over_between_address_families(self) -> None:
-        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent, Server(lambda one: [reply(one)]) as server:
+        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as silent, Server(lambda one: [hit(one)]) as server:
             try:
                 silent.bind(("::1", 0))
             except OSError:
@@ -357,12 +362,12 @@ class Scripted(unittest.TestCase):
 
     def test_any_member_may_answer(self):
         with contextlib.closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as another:
-            with Server(lambda request: [reply(request, value=b"from another")]) as server:
+            with Server(lambda request: [hit(request, b"from another")]) as server:
                 server.voice = another
                 self.assertEqual(self.client(server).get("key"), b"from another")
 
     def test_a_server_that_names_no_time_is_asked_again_soon(self):
-        answers = iter([(3, b""), (0, b"now")])
+        answers = iter([(3, b""), (0, bytes(20) + b"now")])
 
         def script(request):
             status, value = next(answers)
@@ -447,13 +452,13 @@ class Scripted(unittest.TestCase):
         def script(request):
             requests = batched(request)
             if requests is None:
-                return [reply(request, value=b"alone")]
+                return [hit(request, b"alone")]
             batches.append([id_of(one) for one in requests])
             if len(batches) == 1:
                 foreign = reply(b"\x0a\x10" + bytes(16))
                 replies = [(1, reply(requests[1], 1)), (0, b""), (2, foreign), (9, foreign)]
             else:
-                replies = [(0, reply(requests[0], value=b"later")), (1, reply(requests[1], 3, wait=1))]
+                replies = [(0, hit(requests[0], b"later")), (1, reply(requests[1], 3, wait=1))]
             return [batch_reply(request, replies)]
 
         with Server(script) as server:
@@ -541,7 +546,7 @@ class Scripted(unittest.TestCase):
             return done.returncode, done.stderr
 
         for length in [1, 10_000]:
-            with Server(lambda request: [reply(request, value=bytes(length))]) as server:
+            with Server(lambda request: [hit(request, bytes(length))]) as server:
                 if os.path.exists("/dev/full"):
                     with open("/dev/full", "wb") as full:
                         code, said = get(server, full)

@@ -22,7 +22,6 @@ from ._constants import (
     _PAUSE,
     _PUT,
     _READS,
-    _REMOVE,
     _ROUTINE_FOR,
     _SMALL_READS,
     _SMALL_WRITES,
@@ -30,7 +29,7 @@ from ._constants import (
     _WRITES,
 )
 from ._datagrams import _Call, _ReadCall
-from ._ops import Op, _GET_HEADS, _item_command, _outcome
+from ._ops import Op, _GET_HEADS, _outcome
 from ._results import Status, VioletError, _FINAL, _HIT_OR_MISS, _is_interrupt
 from ._servers import _Server
 from ._sessions import _Session
@@ -64,7 +63,7 @@ class _Shot:
     ) -> Optional["_Shot"]:
         """Sends the request, which has a session if it is a write. Returns None if it has not left."""
         command, router, now = operation._command, client._router, time.perf_counter()
-        if command not in (_ITEM, _GET, _PUT, _REMOVE) or started_at + client._deadline <= now or client._is_closed:
+        if command not in (_ITEM, _PUT) or started_at + client._deadline <= now or client._is_closed:
             return None
         route = router.replica(client, operation._key, operation._is_write) if router else None
         servers, tag = client._routine_turns, b""
@@ -182,8 +181,7 @@ class _Many:
         def result(place: int) -> Any:
             if run is None or len(run.values) <= place or run.codes[place] not in _FINAL:
                 raise error.with_traceback(None)
-            operation = self.operation(place)
-            return operation._conclude(run.reply(place, operation._command))
+            return self.operation(place)._conclude(run.reply(place))
 
         return _outcome(result, self.count)
 
@@ -209,8 +207,7 @@ class _Many:
         def result(place: int) -> Any:
             if place in retried:
                 return retried[place].conclude(retried[place].result())
-            operation = self.operation(place)
-            return operation._conclude(run.reply(place, operation._command))
+            return self.operation(place)._conclude(run.reply(place))
 
         return _outcome(result, self.count)
 
@@ -227,7 +224,7 @@ class _ManyOperations(_Many):
         if not ops:
             return
         self.written = [one._key for one in ops if one._is_write]
-        kinds = {one._command for one in ops}
+        kinds = {one._fallback or one._command for one in ops}
         written = [len(one._value or b"") - len(one._key) for one in ops if one._is_write]
         read_bytes = sum([client._lengths.classify(one._key)[1] for one in ops if not one._is_write])
         weight = (max(sum(written), 0) + read_bytes) // len(ops) + len(ops[0]._key) + _ITEM_OVERHEAD_BYTES
@@ -236,7 +233,7 @@ class _ManyOperations(_Many):
         deadline = self.started_at + client._deadline
         # A retry could reorder the requests of one key, so each must wait for the one before.
         if kinds <= {_GET, _ITEM} and (not written or len({one._key for one in ops}) == len(ops)):
-            self.run = _Run([_item_command(one._key, one._value) for one in ops], self.lane, weight, deadline)
+            self.run = _Run([one._value or b"" for one in ops], self.lane, weight, deadline)
             self.run.value_bytes = max(written, default=0) - _ITEM_REQUEST.size
         elif client._small_bytes(self.started_at) < weight:
             self.run = _Run([], self.lane, weight, deadline)

@@ -27,7 +27,6 @@ from ._crypto import _FORKS
 from ._ops import (
     Op,
     _found_siblings,
-    _item_get_op,
     _key,
     _keys,
     _pairs,
@@ -61,8 +60,8 @@ class Client(_BaseClient):
 
     Keys and values are bytes, or text that is sent as UTF-8. A key has 1 to 250 bytes, and a value up to 1 MiB.
 
-    `get`, `put`, `remove` and their `_many` forms work on any server with keys of up to 32 bytes and values of up to
-    10,000. Longer ones and the item methods need Violet. A `ttl` is seconds or a timedelta, and None means no
+    `get`, `put`, `remove` and their `_many` forms work on a course server with keys of up to 32 bytes and values of up
+    to 10,000. Longer ones and the item methods need Violet. A `ttl` is seconds or a timedelta, and None means no
     expiry. `flags` are 32 bits stored with the value, as in memcached. Conditional writes, `touch` and counters always
     fail on a key that `put_with_context` wrote.
 
@@ -71,7 +70,7 @@ class Client(_BaseClient):
 
     def get(self, key: Text) -> Optional[bytes]:
         """Returns the value of a key, None when there is no such key."""
-        return self._ask(_item_get_op(key) if self._has_items else Op.get(key))
+        return self._ask(Op.get(key))
 
     def put(self, key: Text, value: Text) -> None:
         """Stores a value under a key, in place of what is there."""
@@ -222,7 +221,7 @@ class AsyncClient(_BaseClient):
     """
 
     async def get(self, key: Text) -> Optional[bytes]:
-        return await self._ask(_item_get_op(key) if self._has_items else Op.get(key))
+        return await self._ask(Op.get(key))
 
     async def put(self, key: Text, value: Text) -> None:
         await self._ask(Op.put(key, value))

@@ -177,6 +177,8 @@ _SEGMENT_BYTES_MAX = 1_220
 _KNOWN_LENGTHS_MAX, _GUESSES_MAX = 8_192, 32
 # The streams of one call, and the attempts of one request on them.
 _STREAMS_MAX, _STREAM_ATTEMPTS_MAX = 8, 10
+# So many of those go to another server without a pause after a refusal. The others must outlast a brief outage.
+_STREAM_PROMPT_RETRIES_MAX = 3
 # A stream's timeout allows for sending and replicating its values at this rate.
 _STREAM_BYTES_PER_SECOND = 1 << 20
 # The least that it allows for them, in seconds, which covers one TCP retransmission.

@@ -13,7 +13,6 @@ from typing import Any, Deque, Dict, List, Mapping, Optional, Set, TYPE_CHECKING
 from ._channel import _Channel, _poll_interval
 from ._constants import (
     ITEM_VALUE_BYTES_MAX,
-    KEY_BYTES_MAX,
     NOT_ACTIVATED,
     VALUE_BYTES_MAX,
     _ATTEMPT_SHARE,
@@ -81,7 +80,7 @@ from ._constants import (
     _WINDOW_BYTES_MIN,
     _WRONG_CLUSTER,
 )
-from ._ops import Op, _GET_HEADS, _Request, _batch_value, _item_value, _outcome, _read_entries, _value
+from ._ops import Op, _Request, _batch_value, _outcome, _read_entries, _value
 from ._results import Closed, Overloaded, Refused, Status, TimedOut, VioletError, _HIT_OR_MISS, _OVERLOAD, _is_interrupt
 from ._runtime import _log_events
 from ._servers import _Server
@@ -242,7 +241,9 @@ class _Call:
     def prefer_streams(self, requests: List[_Request]) -> None:
         """Lets these requests take a stream, and looks for one."""
         for request in requests:
-            if request.command in (_GET, _ITEM) and not request.is_streamed and not request.has_fallen_back:
+            # A write that has left on a stream could not return for its fallback.
+            is_streamable = request.command == _ITEM and request.fallback != _REMOVE
+            if is_streamable and not request.is_streamed and not request.has_fallen_back:
                 request.prefers_stream = True
         is_known_short = len(requests) == 1 and hash(requests[0].key) in self.client._lengths.short
         if self.lane == _SMALL_READS and not is_known_short:
@@ -254,7 +255,7 @@ class _Call:
         if len(self.requests) != 1 or self.engine is None:
             return False
         lane, length = self.client._lengths.classify(self.requests[0].key)
-        if lane == _SMALL_READS or self.requests[0].command not in (_GET, _ITEM) or not self.client._is_violet():
+        if lane == _SMALL_READS or self.requests[0].command != _ITEM or not self.client._is_violet():
             return False
         return self.client._prefers_stream(False, True, length, time.perf_counter(), self.engine.is_crowded(length))
 
@@ -746,33 +747,35 @@ class _Call:
         if reply.status in _HIT_OR_MISS:
             if request.command == _ITEM:
                 self.client._has_items = True
-        elif reply.status == Status.INVALID_VALUE and not request.is_write and request.command in (_GET, _ITEM):
+        elif reply.status == Status.INVALID_VALUE and not request.is_write and request.command == _ITEM:
             return self.escalate(request)
         elif reply.status in (Status.UNKNOWN_COMMAND, NOT_ACTIVATED) and request.command == _ITEM:
             self.client._has_items = False
-            if request.conclude is _item_value and len(request.key) <= KEY_BYTES_MAX and not request.was_restarted:
-                request.command, request.value, request.conclude = _GET, None, _value
-                return self.restart(request)
+            if request.fallback:
+                return self.repeat_as_plain(request)
         self.finish(request, reply)
 
     def escalate(self, request: _Request) -> None:
-        """Repeats a read whose value was too long: a plain GET as an item command, and that on a stream."""
-        if request.command == _GET:
-            request.command, request.conclude = _ITEM, _item_value
-            request.value = _GET_HEADS[len(request.key)] + request.key
-        else:
-            request.is_streamed = self.client._has_items = True
-            request.prefers_stream, self.lane = False, _BULK_WRITES if self.has_write else _BULK_READS
-        self.restart(request)
+        """Repeats a read whose value was too long on a stream."""
+        request.is_streamed = self.client._has_items = True
+        request.prefers_stream, self.lane = False, _BULK_WRITES if self.has_write else _BULK_READS
+        self.restart(request, is_alone=True)
 
-    def restart(self, request: _Request) -> None:
-        """Sends a read again in its new form."""
-        self.answered_at, request.was_restarted = time.perf_counter(), True
+    def repeat_as_plain(self, request: _Request) -> None:
+        """Repeats a `get` or `remove` for a server that takes no items. Later ones start as item commands again."""
+        # After a late reply, a stream may have the read. That returns it to the datagrams if it takes no items either.
+        if not request.is_streamed:
+            request.become_plain()
+            self.restart(request, request.is_alone)
+
+    def restart(self, request: _Request, is_alone: bool) -> None:
+        """Sends a request again in its new form, under a new ID."""
+        self.answered_at = time.perf_counter()
         request.sent = request.timeouts = request.batch_timeouts = 0
         # Without a flight, it is already queued, paused or on a stream.
         if request.flight is not None:
-            self.requeue([request], is_alone=True)
-        self.identify(request, _read_id(self.packet_bytes))
+            self.requeue([request], is_alone)
+        self.identify(request, _plain_id() if request.is_write else _read_id(self.packet_bytes))
 
     def on_batch_reply(self, flight: Optional[_Flight], whole: _Reply) -> None:
         """Handles a batch reply, or one part of it. `flight` is None if it has timed out."""
@@ -862,10 +865,15 @@ class _Call:
         if request.flight is None:
             # A retry is already scheduled.
             return
-        self.overloaded_server = reply.server
+        self.overloaded_server, request.servers = reply.server, self.client._with_learned(request.servers)
+        if reply.overload_wait_ms is None and request.command in (_ITEM, _SCAN):
+            # The node is outnumbered or starting, and another may answer now.
+            self.client._suspect(request.flight.server, time.perf_counter())
+            if request.skipped_pauses + 1 < len(request.servers):
+                request.skipped_pauses, request.turn, request.timeouts = request.skipped_pauses + 1, request.turn + 1, 0
+                return self.requeue([request], request.is_alone)
         wait_ms = _UNNAMED_WAIT_MS if reply.overload_wait_ms is None else reply.overload_wait_ms
         pause = min(wait_ms / 1000, _OVERLOAD_WAIT_MAX)
-        request.servers = self.client._with_learned(request.servers)
         if self.client._is_adaptive and request.pauses + 1 < len(request.servers):
             # The next server has not asked for a pause, and must be reached before the deadline.
             pause = min(pause, self.client._deadline * _ATTEMPT_SHARE)
@@ -881,11 +889,12 @@ class _Call:
         for request in [request for request, until in self.paused.items() if until <= now]:
             del self.paused[request]
             request.turn, request.timeouts = request.turn + 1, 0
-            # Servers other than Violet may have cached the overload reply under the old ID. They have only
-            # these three commands; any other keeps its ID, because a new one could execute it twice. So does a write
-            # that another server may have executed, and an encrypted request, whose reply came from Violet.
+            # Servers other than Violet may have cached the overload reply under the old ID. A command that
+            # they cannot serve keeps its ID, because a new one could execute it twice. So does a write that another
+            # server may have executed, and an encrypted request, whose reply came from Violet.
             keeps_id = self.has_batch_reply or request.may_have_executed or self.client._secret is not None
-            if not keeps_id and request.command in (_PUT, _GET, _REMOVE):
+            is_plain = request.command in (_PUT, _GET, _REMOVE)
+            if not keeps_id and (is_plain or (request.fallback and not self.client._has_items)):
                 self.identify(request, _plain_id() if request.is_write else _read_id(self.packet_bytes))
             self.requeue([request], is_alone=request.is_alone or not self.has_batch_reply)
         for flight in [flight for flight in self.flights.values() if flight.pieces_due_at <= now]:
@@ -921,10 +930,10 @@ class _Call:
             self.packet_bytes = client._packet_bytes(now)
             for request in requests:
                 self.narrow(request)
-        reads = [one for one in requests if one.command in (_GET, _ITEM) and not one.is_write and not one.streamed]
+        reads = [one for one in requests if one.command == _ITEM and not one.is_write and not one.streamed]
         is_due = (1 if now < link.lossy_until else _NARROW_AFTER) <= attempts
         # Other servers may use their TCP port for something else, so for them a stream is the last resort.
-        if reads and is_due and (reads[0].command == _ITEM or client._is_violet() or _NEW_SOCKET_AFTER < attempts):
+        if reads and is_due and (client._may_stream(reads[0].fallback) or _NEW_SOCKET_AFTER < attempts):
             self.prefer_streams(reads)
 
     def narrow(self, request: _Request) -> None:
@@ -963,7 +972,7 @@ class _Call:
             for request in requests:
                 request.batch_timeouts += 1
                 if self.client._is_adaptive and request.batch_timeouts < attempts_max:
-                    request.is_alone, request.turn = False, request.turn + 1
+                    request.is_alone, request.turn = False, self.next_turn(request)
                 elif not flight.pieced:
                     request.silent_batch_server = flight.server
             return
@@ -978,6 +987,12 @@ class _Call:
             # The first retry went to the same server, which then relays the reply itself: that gets through NAT.
             self.unresponsive.add(flight.server.address)
             request.turn += 1
+
+    def next_turn(self, request: _Request) -> int:
+        """Skips servers that have missed a probe. While writes stall after a crash, only that marks the dead one."""
+        servers, probed = request.servers, self.channel.probes.values()
+        turns = range(request.turn + 1, request.turn + len(servers))
+        return next((turn for turn in turns if servers[turn % len(servers)] not in probed), request.turn + 1)
 
     def remaining(self, flight: _Flight) -> List[_Request]:
         return [request for request in flight.requests if request.flight is flight]
@@ -1167,7 +1182,7 @@ class _ReadCall(_Call):
 
         The checksum of the batch reply has covered them.
         """
-        places, keys, values, others = group.places, self.keys, self.values, []
+        places, values, others = group.places, self.values, []
         item_head_bytes = _ITEM_REPLY.size
         for index, entry in entries:
             id = entry[2:18]
@@ -1178,9 +1193,7 @@ class _ReadCall(_Call):
                     length, at = entry[at + 3], at + 4
                     if 0x80 <= length:
                         length, at = length - 0x80 + (entry[at] << 7), at + 1
-                    place = places.pop(id)
-                    start = at if len(keys[place]) <= KEY_BYTES_MAX else at + item_head_bytes
-                    values[place] = entry[start : at + length]
+                    values[places.pop(id)] = entry[at + item_head_bytes : at + length]
                     continue
                 if head == _MISS:
                     del places[id]

@@ -81,12 +81,19 @@ if TYPE_CHECKING:
 class Op(Generic[Answer]):
     """An entry of `batch`. Each static method checks the arguments of the `Client` method that has its name."""
 
-    __slots__ = ("_command", "_key", "_value", "_conclude", "_is_write")
+    __slots__ = ("_command", "_key", "_value", "_conclude", "_fallback", "_is_write")
 
     def __init__(
-        self, command: int, key: bytes, value: Optional[bytes], conclude: Callable[["_Reply"], Answer]
+        self,
+        command: int,
+        key: bytes,
+        value: Optional[bytes],
+        conclude: Callable[["_Reply"], Answer],
+        fallback: int = 0,
     ) -> None:
         self._command, self._key, self._value, self._conclude = command, key, value, conclude
+        # The plain command that replaces this item command at a server that takes no items; 0 if there is none.
+        self._fallback = fallback
         if command == _ITEM and value:
             self._is_write = value[0] != _GET_VERB
         else:
@@ -95,9 +102,7 @@ class Op(Generic[Answer]):
     @staticmethod
     def get(key: Text) -> "Op[Optional[bytes]]":
         key = _key(key, ITEM_KEY_BYTES_MAX)
-        if len(key) <= KEY_BYTES_MAX:
-            return Op(_GET, key, None, _value)
-        return Op(_ITEM, key, _GET_HEADS[len(key)] + key, _item_value)
+        return Op(_ITEM, key, _GET_HEADS[len(key)] + key, _item_value, _GET if len(key) <= KEY_BYTES_MAX else 0)
 
     @staticmethod
     def get_item(key: Text) -> "Op[Optional[Item]]":
@@ -138,9 +143,7 @@ class Op(Generic[Answer]):
     @staticmethod
     def remove(key: Text) -> "Op[bool]":
         key = _key(key, ITEM_KEY_BYTES_MAX)
-        if len(key) <= KEY_BYTES_MAX:
-            return Op(_REMOVE, key, None, _was_there)
-        return _item_op(_Verb.REMOVE, _was_there, key)
+        return Op(_ITEM, key, _REMOVE_HEADS[len(key)] + key, _was_there, _REMOVE if len(key) <= KEY_BYTES_MAX else 0)
 
     @staticmethod
     def remove_item(key: Text, token: int = _OMITTED) -> "Op[bool]":
@@ -174,6 +177,8 @@ class _Request:
     timeouts = 0
     sent = 0
     pauses = 0
+    # Overload replies after which it went to the next server without a pause.
+    skipped_pauses = 0
     send_by = math.inf
     is_alone = False
     # It is a write with an attempt that timed out.
@@ -203,16 +208,18 @@ class _Request:
     has_fallen_back = False
     # It was resent early because the server list changed.
     was_redirected = False
-    # It is a read that has changed its command or transport.
-    was_restarted = False
 
     def __init__(self, operation: Op[Any]) -> None:
         self.command, self.key, self.value = operation._command, operation._key, operation._value
-        self.conclude, self.is_write = operation._conclude, operation._is_write
+        self.conclude, self.fallback, self.is_write = operation._conclude, operation._fallback, operation._is_write
 
     def operation(self) -> Op[Any]:
-        """What it is now, because a read can change its command."""
-        return Op(self.command, self.key, self.value, self.conclude)
+        """What it is now, because it can become a plain command."""
+        return Op(self.command, self.key, self.value, self.conclude, self.fallback)
+
+    def become_plain(self) -> None:
+        self.command, self.value, self.fallback, self.prefers_stream = self.fallback, None, 0, False
+        self.conclude = _was_there if self.is_write else _value
 
     def may_take_stream(self) -> bool:
         return self.prefers_stream and not (self.is_write and self.sent)
@@ -361,18 +368,12 @@ def _remove_item_op(key: Text, token: Optional[int]) -> Op[bool]:
     return _item_op(_Verb.REMOVE, _has_matched, key, token=0 if token is None or token is _OMITTED else _token(token))
 
 
-# What precedes the key in an item's Get, by the length of the key.
-_GET_HEADS = [_ITEM_REQUEST.pack(_GET_VERB, 0, length, 0, 0, 0, 0, 0) for length in range(ITEM_KEY_BYTES_MAX + 1)]
+def _heads(verb: _Verb) -> List[bytes]:
+    """What precedes the key in an item command without other arguments, by the length of the key."""
+    return [_ITEM_REQUEST.pack(verb, 0, length, 0, 0, 0, 0, 0) for length in range(ITEM_KEY_BYTES_MAX + 1)]
 
 
-def _item_command(key: bytes, value: Optional[bytes]) -> bytes:
-    """What a stream carries for an item command with this value field, or for a plain GET, which has none."""
-    return value or _GET_HEADS[len(key)] + key
-
-
-def _item_get_op(text: Text) -> Op[Optional[bytes]]:
-    key = _key(text, ITEM_KEY_BYTES_MAX)
-    return Op(_ITEM, key, _GET_HEADS[len(key)] + key, _item_value)
+_GET_HEADS, _REMOVE_HEADS = _heads(_Verb.GET), _heads(_Verb.REMOVE)
 
 
 def _unsigned(name: str, number: int, bits: int) -> int:
@@ -512,7 +513,7 @@ def _page(reply: _Reply) -> Tuple[bytes, ScanPage]:
 def _read_template(key_bytes: int) -> Tuple[bytes, bytes, bytes, int]:
     """For a batched read: the bytes before its ID, before its payload and before its key; and its length."""
     read = Op.get(bytes(key_bytes))
-    payload = _payload(read._command, None if read._value else read._key, read._value)
+    payload = _payload(read._command, None, read._value)
     length = len(_envelope(bytes(_ID_BYTES), payload))
     return struct.pack("<H", length) + b"\x0a\x10", b"\x12" + _varint(len(payload)), payload[:-key_bytes], 2 + length
 

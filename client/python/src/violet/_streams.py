@@ -44,11 +44,9 @@ from ._constants import (
     _DISTANCE_INTERVAL,
     _DRAINING_STREAMS_MAX,
     _FIRST_STREAM_WINDOW_BYTES,
-    _GET,
     _GREETING,
     _HIT_HEAD,
     _ID_BYTES,
-    _ITEM_REPLY,
     _ITEM_REQUEST,
     _LANE_STREAMS_MAX,
     _LOCAL_RTT_MAX,
@@ -88,6 +86,7 @@ from ._constants import (
     _STREAM_IDLE_MAX,
     _STREAM_MAGIC,
     _STREAM_OPEN_WAIT,
+    _STREAM_PROMPT_RETRIES_MAX,
     _STREAM_READ_ID,
     _STREAM_REPLY_BYTES_MAX,
     _STREAM_REQUESTS_MAX,
@@ -99,7 +98,7 @@ from ._constants import (
     _TURN_BYTES,
 )
 from ._crypto import _Cipher, _Secret
-from ._ops import Op, _Request, _item_command
+from ._ops import Op, _Request
 from ._results import (
     LengthError,
     Overloaded,
@@ -189,12 +188,9 @@ class _Run:
     def is_settled(self) -> bool:
         return len(self.values) == len(self.commands) and not self.is_troubled
 
-    def reply(self, place: int, command: int) -> "_Reply":
-        """A reply, in the form that this command of a datagram would have got."""
+    def reply(self, place: int) -> "_Reply":
         assert self.stream is not None, "it has a reply"
         code, value = self.codes[place], self.values[place]
-        if command == _GET and not self.skipped_bytes:
-            value = value[_ITEM_REPLY.size :]
         kind = _BareValue if self.skipped_bytes else _Reply
         return _new_tuple(kind, (self.ids[place], _STATUSES.get(code, code), value, None, self.stream.server.name))
 
@@ -202,7 +198,7 @@ class _Run:
         if not self.values or self.is_troubled:
             return None
         self.on_success(client)
-        return self.reply(0, operation._command)
+        return self.reply(0)
 
     def on_success(self, client: _BaseClient) -> None:
         client._has_items = True
@@ -1420,7 +1416,7 @@ class _Streams(_StreamUser):
         """None if there must be no further one."""
         if _STREAM_ATTEMPTS_MAX + request.interrupted <= request.streamed:
             return None
-        command, call = _item_command(request.key, request.value), self.call
+        command, call = request.value or b"", self.call
         run = _Run([command], call.lane, len(command) if request.is_write else call.reply_bytes, call.deadline)
         run.id = request.id
         if request.too_late == request.streamed and request.send_by < now + _START_WITHIN / 2:
@@ -1472,8 +1468,11 @@ class _Streams(_StreamUser):
                 self.leave(stream, now)
 
     def on_reply(self, stream: _Stream, request: _Request, run: _Run, now: float) -> None:
-        reply = run.reply(0, request.command)
+        reply = run.reply(0)
         is_in_doubt = request.is_write and (request.is_in_doubt or request.too_late + 1 < request.streamed)
+        if reply.status == Status.OVERLOAD:
+            # This comes before `on_failure`, whose probe an outnumbered node would answer at once.
+            self.client._suspect(stream.server, now)
         if reply.status not in _FINAL and self.is_optional(request):
             # Datagrams have the fallbacks for a read, such as a plain GET where there are no items.
             if reply.status == NOT_ACTIVATED:
@@ -1516,9 +1515,12 @@ class _Streams(_StreamUser):
         if not self.open[stream]:
             # This moves the next attempt to another server.
             self.leave(stream, now)
-            if self.client._listed <= self.tried:
+            self.tried.add(stream.server.address)
+            if all(server.address in self.tried for server in self.client._with_learned(self.client._servers)):
                 # The pause above also ends the round.
                 self.tried.clear()
+            elif request.streamed <= _STREAM_PROMPT_RETRIES_MAX:
+                self.paused_until = -math.inf
 
     def on_broken(self, stream: _Stream, error: Exception, now: float) -> None:
         self.retry_all(stream)
