@@ -99,8 +99,8 @@ import javax.crypto.spec.SecretKeySpec;
  *
  * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 250 bytes. Values have up to 1 MiB.
  *
- * <p>{@code get}, {@code put} and {@code remove} work on any server with keys of up to 32 bytes and values of up to
- * 10,000. Longer ones, TTLs, tokens and counters need Violet. Conditional writes, {@code touch} and counters
+ * <p>{@code get}, {@code put} and {@code remove} work on a course server with keys of up to 32 bytes and values of up
+ * to 10,000. Longer ones, TTLs, tokens and counters need Violet. Conditional writes, {@code touch} and counters
  * always fail on a key that {@code putWithContext} wrote.
  *
  * <p>A request without a reply is retried at other servers under the same ID, so that the cluster executes it once.
@@ -164,11 +164,11 @@ public final class Violet implements AutoCloseable {
     private final EnginePool pool = new EnginePool(this);
     /** A batch was answered, so the servers are Violet nodes. */
     volatile boolean hasBatchReply;
-    /** The last item command was understood, so a lone GET starts as one, which has room for longer values. */
+    /** The last item command was understood. */
     volatile boolean hasItems;
     /** When batches may be sent in pieces again. */
     volatile long piecesFromMs;
-    /** When a plain GET may try a stream again, which needs item commands. */
+    /** When a get that has a fallback may try a stream again, which takes only item commands. */
     volatile long itemsFromMs;
     /** When a value that fits a datagram may try a stream again; 0 unless streams have failed. */
     volatile long streamsFromMs;
@@ -822,9 +822,7 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#get(String)}. */
         public static Operation<Optional<byte[]>> get(byte[] key) {
-            boolean isPlain = isPlainKey(key);
-            Command command = isPlain ? Command.plain(Protocol.GET, key, null) : new ItemCommand(Verb.GET).build(key);
-            return new Operation<>(command, VALUE);
+            return new Operation<>(new ItemCommand(Verb.GET).fallback(Protocol.GET).build(key), VALUE);
         }
 
         /** As {@link Violet#getItem(String)}. */
@@ -938,9 +936,7 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#remove(String)}. */
         public static Operation<Boolean> remove(byte[] key) {
-            boolean isPlain = isPlainKey(key);
-            Command command =
-                isPlain ? Command.plain(Protocol.REMOVE, key, null) : new ItemCommand(Verb.REMOVE).build(key);
+            Command command = new ItemCommand(Verb.REMOVE).fallback(Protocol.REMOVE).build(key);
             return new Operation<>(command, Replies::wasThere);
         }
 
@@ -1508,7 +1504,7 @@ public final class Violet implements AutoCloseable {
         private Status() {}
 
         static boolean lacksItems(int code) {
-            return code == UNKNOWN_COMMAND || code == NOT_ACTIVATED || code == MALFORMED;
+            return code == UNKNOWN_COMMAND || code == NOT_ACTIVATED;
         }
 
         static String name(int code) {
@@ -1871,7 +1867,7 @@ public final class Violet implements AutoCloseable {
             for (int place = 0; place < requests.size(); place++) {
                 Request request = requests.get(place);
                 if (request.isDeferred) {
-                    requests.set(place, rest.add(request.plainGet == null ? request.command : request.plainGet));
+                    requests.set(place, rest.add(request.command));
                     requests.get(place).needsStream = request.needsStream;
                 }
             }
@@ -2118,13 +2114,20 @@ public final class Violet implements AutoCloseable {
         /** The value field, or null. That of an item command contains the key. */
         final byte[] field;
         final boolean isWrite;
+        /** The plain command that replaces this item command at a server that takes no items; 0 if there is none. */
+        final int fallbackCode;
 
         Command(int code, byte[] key, byte[] field, boolean isWrite) {
+            this(code, key, field, isWrite, 0);
+        }
+
+        Command(int code, byte[] key, byte[] field, boolean isWrite, int fallbackCode) {
             this.code = code;
             this.key = ByteBuffer.wrap(key.clone());
             checksum = (int) Wire.checksum(key, Bytes.NO_BYTES);
             this.field = field;
             this.isWrite = isWrite;
+            this.fallbackCode = fallbackCode;
         }
 
         static Command plain(int code, byte[] key, byte[] value) {
@@ -3673,9 +3676,6 @@ public final class Violet implements AutoCloseable {
 
         /** Gives a request its route and its ID. */
         private void prepare(Request request, List<Server> turns) {
-            if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1) {
-                request.askForItem();
-            }
             request.servers = client.router.route(request.command, turns);
             request.id = ByteBuffer.wrap(request.isInSession() ? client.session.begin(request) : newId());
         }
@@ -3707,7 +3707,7 @@ public final class Violet implements AutoCloseable {
             }
             request.streamMoves++;
             client.transports.congestedUntilMs = now + client.timeouts.fallBackMs;
-            restart(request, request.plainGet == null ? request.command : request.plainGet);
+            reroute(request);
             stream(request, true);
             return true;
         }
@@ -3715,9 +3715,6 @@ public final class Violet implements AutoCloseable {
         /** Puts a request on a stream, or defers it together with those that must follow it. */
         private void stream(Request request, boolean isOptional) {
             if (isShared) {
-                if (request.command.code == Protocol.GET) {
-                    request.askForItem();
-                }
                 streams.add(request, isOptional);
                 return;
             }
@@ -3781,17 +3778,22 @@ public final class Violet implements AutoCloseable {
             if (command.code == Protocol.ITEM && Status.lacksItems(reply.status)) {
                 client.hasItems = false;
                 client.itemsFromMs = progressAtMs + Transports.FEATURE_RETRY_INTERVAL_MS;
-                if (request.plainGet != null) {
-                    restart(request, request.plainGet);
-                    datagrams.requeue(List.of(request), true);
+                if (command.fallbackCode != 0) {
+                    // Nothing is remembered, so this server cannot weaken the calls to others.
+                    request.command = Command.plain(command.fallbackCode, command.key.array(), null);
+                    restart(request);
+                    datagrams.requeue(List.of(request), request.isAlone);
                     return false;
                 }
             } else if (command.code == Protocol.ITEM && !client.hasItems && reply.status <= Status.NO_SUCH_KEY) {
                 client.hasItems = true;
             }
-            if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
+            if (reply.status == Status.INVALID_VALUE && command.has(Verb.GET)
                     && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
-                escalate(request);
+                // The value is too long for datagrams.
+                reroute(request);
+                request.needsStream = true;
+                stream(request, false);
                 return false;
             }
             reply.isItem = command.code == Protocol.ITEM;
@@ -3805,26 +3807,17 @@ public final class Violet implements AutoCloseable {
             return true;
         }
 
-        /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
-        private void escalate(Request request) {
-            if (request.command.code == Protocol.GET) {
-                restart(request, new ItemCommand(Verb.GET).build(request.command.key.array()));
-                datagrams.requeue(List.of(request), true);
-            } else {
-                restart(request, request.command);
-                request.needsStream = true;
-                stream(request, false);
-            }
-        }
-
-        /** Gives a read this command, a new ID and a new retry schedule. */
-        private void restart(Request request, Command command) {
-            withdraw(request);
-            request.command = command;
-            request.plainGet = null;
-            request.transfer = null;
+        /** Restarts a read on a new route. */
+        private void reroute(Request request) {
+            restart(request);
             request.servers = client.router.route(request.command, client.router.turns());
             request.turn = 0;
+        }
+
+        /** Gives a request a new ID and a new retry schedule. */
+        private void restart(Request request) {
+            withdraw(request);
+            request.transfer = null;
             request.sent = 0;
             request.timeouts = 0;
             request.scheduleStartMs = Clock.NEVER;
@@ -3838,12 +3831,16 @@ public final class Violet implements AutoCloseable {
             }
             overloadedServer = reply.server;
             int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
-            // The server is starting, or its pause would use up the deadline. Another one may answer now.
-            if (client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs)
-                    && request.skippedPauses < Math.min(request.servers.size(), Timeouts.DEADLINE_SERVERS) - 1) {
-                client.router.suspect(request.server(), "it is starting or overloaded");
+            // The server is starting or outnumbered, or its pause would use up the deadline. Another one may answer now.
+            int code = request.command.code;
+            boolean isRefusal = reply.overloadWaitMs == null && (code == Protocol.ITEM || code == Protocol.SCAN);
+            boolean mayMoveOn = isRefusal
+                || client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs);
+            int serversMax = Math.min(request.servers.size(), isRefusal ? Integer.MAX_VALUE : Timeouts.DEADLINE_SERVERS);
+            if (mayMoveOn && request.skippedPauses < serversMax - 1) {
+                client.router.suspect(request.server(), "it is starting, outnumbered or overloaded");
                 request.skippedPauses++;
-                resume(request);
+                resume(request, request.isAlone || !isRefusal);
             } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
                 fail(request, new OverloadedException(reply.server + " is overloaded"));
             }
@@ -3862,7 +3859,7 @@ public final class Violet implements AutoCloseable {
             return true;
         }
 
-        private void resume(Request request) {
+        private void resume(Request request, boolean isAlone) {
             withdraw(request);
             request.turn++;
             if (request.transfer != null) {
@@ -3874,11 +3871,12 @@ public final class Violet implements AutoCloseable {
             // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
             // ID, because a new one could execute it twice. So does a write that another server may have executed.
             boolean keepsId = client.hasBatchReply || client.secret != null;
-            if (!keepsId && request.command.code <= Protocol.REMOVE
-                    && !request.mayHaveExecuted && request.awaited == null) {
+            boolean mayBeCached = request.command.code <= Protocol.REMOVE
+                || request.command.fallbackCode != 0 && !client.hasItems && 0 < request.pauses;
+            if (!keepsId && mayBeCached && !request.mayHaveExecuted && request.awaited == null) {
                 identify(request, newId());
             }
-            datagrams.requeue(List.of(request), true);
+            datagrams.requeue(List.of(request), isAlone);
         }
 
         private void onTimer(long now) {
@@ -3887,7 +3885,7 @@ public final class Violet implements AutoCloseable {
             for (Request request : new ArrayList<>(paused.keySet())) {
                 long until = paused.getOrDefault(request, Clock.NEVER);
                 if (until <= now) {
-                    resume(request);
+                    resume(request, true);
                 } else {
                     wakeAt(until);
                 }
@@ -4656,6 +4654,7 @@ public final class Violet implements AutoCloseable {
         private long token;
         private long delta;
         private long initial;
+        private int fallbackCode;
 
         ItemCommand(Verb verb) {
             this.verb = verb;
@@ -4701,12 +4700,19 @@ public final class Violet implements AutoCloseable {
             return this;
         }
 
+        /** Names the plain command for a server that takes no items. It counts only for a key that fits it. */
+        ItemCommand fallback(int code) {
+            fallbackCode = code;
+            return this;
+        }
+
         Command build(byte[] key) {
             Arguments.checkKey(key, ITEM_KEY_BYTES_MAX);
             ByteBuffer field = Bytes.littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
             field.put((byte) verb.ordinal()).put((byte) options).put((byte) key.length).putInt(flags);
             field.putLong(ttlMs).putLong(token).putLong(delta).putLong(initial).put(key).put(bytes);
-            return new Command(Protocol.ITEM, key, field.array(), verb != Verb.GET);
+            return new Command(
+                Protocol.ITEM, key, field.array(), verb != Verb.GET, key.length <= KEY_BYTES_MAX ? fallbackCode : 0);
         }
 
         /** The server would read a negative number as a very large one. */
@@ -5585,10 +5591,8 @@ public final class Violet implements AutoCloseable {
     /** The progress of one operation. It keeps its ID in and out of batches, so that it is executed once. */
     private static final class Request {
         final Call call;
-        /** A plain GET becomes an item command if the value is too long for it. */
+        /** It becomes its fallback if the server takes no items. */
         Command command;
-        /** The plain GET that an item command replaced from the start, or null. */
-        Command plainGet;
         ByteBuffer id;
         /** Its position among the writes of its session. */
         int sequence;
@@ -5675,12 +5679,6 @@ public final class Violet implements AutoCloseable {
         byte[] datagram() {
             datagram = datagram == null ? Wire.envelope(id.array(), command.payload()) : datagram;
             return datagram;
-        }
-
-        /** Replaces a plain GET that was not sent under its current ID. */
-        void askForItem() {
-            plainGet = command;
-            command = new ItemCommand(Verb.GET).build(command.key.array());
         }
 
         void onSent(Server server) {
@@ -7759,9 +7757,10 @@ public final class Violet implements AutoCloseable {
         /** Whether a stream is better for a request that datagrams could carry. */
         boolean prefersStream(Request request, long now) {
             Command command = request.command;
-            boolean isItem = command.code == Protocol.ITEM
-                || command.code == Protocol.GET && client.isViolet() && client.itemsFromMs <= now;
-            if (!isItem || now < client.streamsFromMs) {
+            // Only datagrams carry a fallback, and only a read can return to them.
+            boolean mayStream = command.code == Protocol.ITEM
+                && (command.fallbackCode == 0 || !command.isWrite && client.isViolet() && client.itemsFromMs <= now);
+            if (!mayStream || now < client.streamsFromMs) {
                 return false;
             }
             int bytes = valueBytes(command);

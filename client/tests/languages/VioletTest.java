@@ -132,7 +132,9 @@ final class VioletTest {
         tests.put("a burst of threads shares streams and sockets", VioletTest::bursts);
         tests.put("an interrupted upload is not resumed, and the calls around it finish", VioletTest::interruptedStream);
         tests.put("learned members replace a listed server that has left", VioletTest::learnedMembers);
-        tests.put("a get starts as an item command while nodes understand those", VioletTest::itemGets);
+        tests.put("get and remove are plain only for a server that takes no items", VioletTest::fallbacks);
+        tests.put("no other failure and no long key leads to a plain command", VioletTest::noFallbacks);
+        tests.put("a refused item moves on under its ID, and later ones avoid the node", VioletTest::outnumberedNodes);
         tests.put("lost pieces are requested again, and joined despite a changed TTL", VioletTest::lostReplyPieces);
         tests.put("a lost batch does not lengthen the timeout of lone requests", VioletTest::lostBatches);
         tests.put("long values use streams, where reads pass writes and bulk", VioletTest::longValues);
@@ -378,8 +380,20 @@ final class VioletTest {
         return Violet.Wire.envelope(Arrays.copyOfRange(request, 2, 18), payload.toByteArray());
     }
 
+    /** A success. That of an item command has metadata before its value. */
     private static byte[] reply(byte[] request, String value) {
-        return reply(request, 0, bytes(value), null);
+        return reply(request, 0, bytes("\0".repeat(command(request) == Violet.Protocol.ITEM ? 20 : 0) + value), null);
+    }
+
+    private static boolean isItemGet(byte[] request) {
+        if (command(request) != Violet.Protocol.ITEM) {
+            return false;
+        }
+        int value = payloadStart(request) + 3;
+        while (request[value++] < 0) {
+            // The length of the value.
+        }
+        return request[value] == 0;
     }
 
     private static int payloadStart(byte[] request) {
@@ -427,7 +441,7 @@ final class VioletTest {
             byte[] right = reply(request, "right");
             byte[] damaged = right.clone();
             damaged[24] ^= 1;
-            byte[] foreign = reply(new byte[18], "foreign");
+            byte[] foreign = reply(new byte[18], 0, bytes("foreign"), null);
             byte[] noise = new byte[2000];
             Arrays.fill(noise, (byte) 0xff);
             byte[] cut = Arrays.copyOf(right, right.length - 1);
@@ -610,7 +624,7 @@ final class VioletTest {
                     Violet violet = new Violet(server.address(), keyed())) {
                 equal(text(violet.get("a")).get() + text(violet.get("b")).get(), "valuevalue");
                 equal(commands(server),
-                    List.of(Violet.Protocol.HELLO, Violet.Protocol.HELLO, Violet.Protocol.GET, Violet.Protocol.GET));
+                    List.of(Violet.Protocol.HELLO, Violet.Protocol.HELLO, Violet.Protocol.ITEM, Violet.Protocol.ITEM));
                 equal(ByteBuffer.wrap(server.received.get(0), 24, 9), ByteBuffer.wrap(unhex("01 c6517bc1f846bb9b")));
             }
         }
@@ -632,7 +646,7 @@ final class VioletTest {
         Iterator<Integer> answers = List.of(statuses).iterator();
         Function<byte[], List<byte[]>> script = one -> {
             int status =
-                unsealed(one) == one ? 0x31 : command(unsealed(one)) == Violet.Protocol.GET ? 0 : answers.next();
+                unsealed(one) == one ? 0x31 : isItemGet(unsealed(one)) ? 1 : answers.next();
             byte[] reply = reply(unsealed(one), status, new byte[16], null);
             // The result of an unanswered copy arrives behind the last refusal.
             boolean isLast = statuses[0] < 0 && !answers.hasNext();
@@ -698,7 +712,7 @@ final class VioletTest {
                 Violet violet = new Violet(server.address(), patient().datagramBytes(1232))) {
             equal(violet.removeMany(numbers(100)), Collections.nCopies(100, true));
             // Each piece is refused, and resent only once.
-            equal(server.received.size(), 2 * (3 + 2));
+            equal(server.received.size(), 2 * (5 + 3));
             equal(server.received.stream().allMatch(datagram -> datagram.length <= 1232), true);
             equal(ByteBuffer.wrap(server.received.get(0)).getLong(2), 0xf55642746368_04d0L);
         }
@@ -879,8 +893,8 @@ final class VioletTest {
             if (batches.size() == 1) {
                 add(value, 1, reply(requests.get(1), 1, null, null));
                 add(value, 0, new byte[0]);
-                add(value, 2, reply(new byte[18], "foreign"));
-                add(value, 9, reply(new byte[18], "foreign"));
+                add(value, 2, reply(new byte[18], 0, bytes("foreign"), null));
+                add(value, 9, reply(new byte[18], 0, bytes("foreign"), null));
             } else {
                 add(value, 0, reply(requests.get(0), "later"));
                 add(value, 1, reply(requests.get(1), 3, null, 1));
@@ -953,16 +967,78 @@ final class VioletTest {
         return List.of(new String(item.value(), StandardCharsets.UTF_8), item.flags(), item.token(), item.ttl());
     }
 
-    private static void itemGets() throws Exception {
-        Iterator<Integer> statuses = List.of(0, 0, 0, 5, 0, 0).iterator();
-        try (Server server = new Server(one -> List.of(reply(one, statuses.next(), new byte[21], null)));
-                Violet violet = new Violet(server.address(), PATIENT)) {
-            violet.get("key");
-            violet.set("key", filler(1));
-            for (int length : new int[] {1, 21, 21}) {
-                equal(violet.get("key").get().length, length);
+    /** Answers a request, or each one in a batch, with what this function returns for it. */
+    private static List<byte[]> answerEach(byte[] request, Function<byte[], byte[]> answer) {
+        ByteArrayOutputStream value = new ByteArrayOutputStream();
+        List<byte[]> requests = batched(request);
+        requests.forEach(one -> add(value, requests.indexOf(one), answer.apply(one)));
+        return List.of(requests.isEmpty() ? answer.apply(request) : reply(request, 0, value.toByteArray(), null));
+    }
+
+    /** A node that answers item commands with a status unless that is 0, and where every key has the value "v". */
+    private static Server refusingItems(AtomicInteger status) throws IOException {
+        Function<byte[], byte[]> answer = one -> command(one) == Violet.Protocol.ITEM && status.get() != 0
+            ? reply(one, status.get(), null, null) : reply(one, "v");
+        return new Server(request -> answerEach(request, answer));
+    }
+
+    /** The requests that a server has received, alone or in a batch. */
+    private static List<byte[]> unbatched(Server server) {
+        return List.copyOf(server.received).stream()
+            .flatMap(one -> (batched(one).isEmpty() ? List.of(one) : batched(one)).stream())
+            .collect(Collectors.toList());
+    }
+
+    /** Reads and removes four keys each. */
+    private static void readAndRemove(Violet violet) throws Exception {
+        equal(List.of(text(violet.get("a")).get(), text(violet.async().get("a").get()).get()), List.of("v", "v"));
+        equal(violet.remove("a") && violet.async().remove("a").get(), true);
+        violet.getMany("a", "b").forEach(value -> equal(text(value).get(), "v"));
+        equal(violet.removeMany(List.of("a", "b")), List.of(true, true));
+    }
+
+    private static void fallbacks() throws Exception {
+        AtomicInteger status = new AtomicInteger();
+        try (Server server = refusingItems(status); Violet violet = new Violet(server.address(), PATIENT)) {
+            for (int code : new int[] {0, 5, 0, 0x41, 0}) {
+                status.set(code);
+                server.received.clear();
+                readAndRemove(violet);
+                List<byte[]> requests = unbatched(server);
+                equal(requests.stream().collect(Collectors.groupingBy(VioletTest::command, Collectors.counting())),
+                    code == 0 ? Map.of(0x2b, 8L) : Map.of(0x2b, 8L, 2, 4L, 3, 4L));
+                equal(requests.stream().map(VioletTest::id).distinct().count(), (long) requests.size());
             }
-            equal(commands(server), List.of(2, 0x2b, 0x2b, 0x2b, 2, 2));
+        }
+    }
+
+    private static void noFallbacks() throws Exception {
+        for (int code : new int[] {4, 5, 6, 0x21}) {
+            try (Server server = refusingItems(new AtomicInteger(code));
+                    Violet violet = new Violet(server.address(), PATIENT)) {
+                String key = "k".repeat(code == 5 ? 33 : 32);
+                fails(Violet.RefusedException.class, () -> violet.get(key));
+                fails(Violet.RefusedException.class, () -> violet.remove(key));
+                equal(commands(server), List.of(0x2b, 0x2b));
+            }
+        }
+    }
+
+    private static void outnumberedNodes() throws Exception {
+        AtomicInteger overloaded = new AtomicInteger(3);
+        try (Server one = refusingItems(overloaded); Server two = refusingItems(overloaded);
+                Server three = refusingItems(overloaded); Server good = refusingItems(new AtomicInteger());
+                Violet violet = new Violet(
+                    List.of(one.address(), two.address(), three.address(), good.address()), PATIENT)) {
+            for (int round = 0; round < 10; round++) {
+                readAndRemove(violet);
+            }
+            // These nodes answer no probe, so each stays a suspect after its first refusal.
+            Set<String> served = unbatched(good).stream().map(VioletTest::id).collect(Collectors.toSet());
+            for (Server refusing : List.of(one, two, three)) {
+                equal(refusing.received.size() <= 1, true);
+                equal(unbatched(refusing).stream().map(VioletTest::id).allMatch(served::contains), true);
+            }
         }
     }
 
@@ -1210,7 +1286,7 @@ final class VioletTest {
         AtomicInteger code = new AtomicInteger();
         Function<byte[], List<byte[]>> script = one -> List.of(code.get() == 0x45
             ? ByteBuffer.wrap(header.clone()).put(16, (byte) 0x45).array()
-            : reply(unsealed(one), code.get(), bytes("member"), null));
+            : code.get() == 0 ? reply(unsealed(one), "member") : reply(unsealed(one), code.get(), null, null));
         for (int refusal : new int[] {0x45, 0x34}) {
             try (Server listed = new Server(one -> List.of(reply(one, "listed"))); Server member = new Server(script);
                     Violet violet = new Violet(listed.address())) {
@@ -1321,7 +1397,7 @@ final class VioletTest {
             eventually(() -> violet.batch(Violet.Operation.get("key")).error(0).isEmpty());
         }
         for (Server server : servers) {
-            equal(Set.copyOf(commands(server)), Set.of(Violet.Protocol.GET));
+            equal(Set.copyOf(commands(server)), Set.of(Violet.Protocol.ITEM));
             server.close();
         }
     }
@@ -1563,10 +1639,7 @@ final class VioletTest {
         if (command(request) == 0x2e) {
             return List.of(reply(request, 5, null, null));
         }
-        ByteArrayOutputStream value = new ByteArrayOutputStream();
-        List<byte[]> requests = batched(request);
-        requests.forEach(one -> add(value, requests.indexOf(one), storing(one).get(0)));
-        return requests.isEmpty() ? storing(request) : List.of(reply(request, 0, value.toByteArray(), null));
+        return answerEach(request, one -> storing(one).get(0));
     }
 
     private static List<Integer> commands(Server server) {
@@ -1963,9 +2036,9 @@ final class VioletTest {
                 Violet violet = new Violet(server.address(), patient().datagramBytes(512))) {
             server.listener.close();
             says(fails(Violet.RefusedException.class, () -> violet.get("key")), "no TCP stream");
-            // The first two have limited-read IDs.
+            // The first has a limited-read ID.
             equal(server.received.stream().map(one -> command(one) + " " + id(one).startsWith("[-11, 86, 82, 101"))
-                .collect(Collectors.toList()), List.of("2 true", "43 true", "43 false"));
+                .collect(Collectors.toList()), List.of("43 true", "43 false"));
         }
     }
 
@@ -2040,7 +2113,7 @@ final class VioletTest {
 
     private static void cancellation() throws Exception {
         try (Server server = new Server(
-            one -> command(one) == Violet.Protocol.GET ? List.of(reply(one, "")) : List.of());
+            one -> isItemGet(one) ? List.of(reply(one, "")) : List.of());
                 Violet violet = new Violet(server.address(), PATIENT)) {
             Violet.Async async = violet.async();
             Future<?> stuck = async.remove("key");
@@ -2056,8 +2129,8 @@ final class VioletTest {
             isBlocking.get(10, TimeUnit.SECONDS);
             async.get("key").get(10, TimeUnit.SECONDS);
             gate.release();
-            equal(server.received.stream().map(VioletTest::command).collect(Collectors.toList()),
-                List.of(Violet.Protocol.REMOVE, Violet.Protocol.GET, Violet.Protocol.GET));
+            equal(server.received.stream().map(one -> isItemGet(one)).collect(Collectors.toList()),
+                List.of(false, true, true));
         }
     }
 
@@ -2252,7 +2325,7 @@ final class VioletTest {
     }
 
     private static void fullWindows() throws Exception {
-        try (Server server = new Server(one -> command(one) == Violet.Protocol.GET ? storing(one) : List.of());
+        try (Server server = new Server(one -> isItemGet(one) ? storing(one) : List.of());
                 Violet violet = new Violet(server.address(), PATIENT)) {
             violet.async().getMany(numbers(2_000));
             numbers(2_000).forEach(key -> violet.async().remove("slow " + key));
@@ -2286,7 +2359,7 @@ final class VioletTest {
     private static void failedMerges() throws Exception {
         for (int status : new int[] {Violet.Status.OUT_OF_SPACE, Violet.Status.INTERNAL_FAILURE}) {
             try (Server server = new Server(
-                one -> command(one) == Violet.Protocol.GET ? List.of(reply(one, "old")) : List.of());
+                one -> isItemGet(one) ? List.of(reply(one, "old")) : List.of());
                     Violet violet = new Violet(server.address(), PATIENT)) {
                 Future<?> blocker = violet.async().remove("key");
                 Future<?> head = violet.async().put("key", bytes("one"));

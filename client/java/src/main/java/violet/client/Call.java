@@ -83,7 +83,7 @@ final class Call {
         for (int place = 0; place < requests.size(); place++) {
             Request request = requests.get(place);
             if (request.isDeferred) {
-                requests.set(place, rest.add(request.plainGet == null ? request.command : request.plainGet));
+                requests.set(place, rest.add(request.command));
                 requests.get(place).needsStream = request.needsStream;
             }
         }

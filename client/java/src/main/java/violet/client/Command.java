@@ -19,13 +19,20 @@ final class Command {
     /** The value field, or null. That of an item command contains the key. */
     final byte[] field;
     final boolean isWrite;
+    /** The plain command that replaces this item command at a server that takes no items; 0 if there is none. */
+    final int fallbackCode;
 
     Command(int code, byte[] key, byte[] field, boolean isWrite) {
+        this(code, key, field, isWrite, 0);
+    }
+
+    Command(int code, byte[] key, byte[] field, boolean isWrite, int fallbackCode) {
         this.code = code;
         this.key = ByteBuffer.wrap(key.clone());
         checksum = (int) Wire.checksum(key, Bytes.NO_BYTES);
         this.field = field;
         this.isWrite = isWrite;
+        this.fallbackCode = fallbackCode;
     }
 
     static Command plain(int code, byte[] key, byte[] value) {

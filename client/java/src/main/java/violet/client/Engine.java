@@ -367,9 +367,6 @@ final class Engine {
 
     /** Gives a request its route and its ID. */
     private void prepare(Request request, List<Server> turns) {
-        if (request.command.code == Protocol.GET && client.hasItems && request.call.requests.size() == 1) {
-            request.askForItem();
-        }
         request.servers = client.router.route(request.command, turns);
         request.id = ByteBuffer.wrap(request.isInSession() ? client.session.begin(request) : newId());
     }
@@ -401,7 +398,7 @@ final class Engine {
         }
         request.streamMoves++;
         client.transports.congestedUntilMs = now + client.timeouts.fallBackMs;
-        restart(request, request.plainGet == null ? request.command : request.plainGet);
+        reroute(request);
         stream(request, true);
         return true;
     }
@@ -409,9 +406,6 @@ final class Engine {
     /** Puts a request on a stream, or defers it together with those that must follow it. */
     private void stream(Request request, boolean isOptional) {
         if (isShared) {
-            if (request.command.code == Protocol.GET) {
-                request.askForItem();
-            }
             streams.add(request, isOptional);
             return;
         }
@@ -475,17 +469,22 @@ final class Engine {
         if (command.code == Protocol.ITEM && Status.lacksItems(reply.status)) {
             client.hasItems = false;
             client.itemsFromMs = progressAtMs + Transports.FEATURE_RETRY_INTERVAL_MS;
-            if (request.plainGet != null) {
-                restart(request, request.plainGet);
-                datagrams.requeue(List.of(request), true);
+            if (command.fallbackCode != 0) {
+                // Nothing is remembered, so this server cannot weaken the calls to others.
+                request.command = Command.plain(command.fallbackCode, command.key.array(), null);
+                restart(request);
+                datagrams.requeue(List.of(request), request.isAlone);
                 return false;
             }
         } else if (command.code == Protocol.ITEM && !client.hasItems && reply.status <= Status.NO_SUCH_KEY) {
             client.hasItems = true;
         }
-        if (reply.status == Status.INVALID_VALUE && !command.isWrite && command.isBatchable()
+        if (reply.status == Status.INVALID_VALUE && command.has(Verb.GET)
                 && request.transfer == null && (request.streamFailure == null || request.canReturnToStreams)) {
-            escalate(request);
+            // The value is too long for datagrams.
+            reroute(request);
+            request.needsStream = true;
+            stream(request, false);
             return false;
         }
         reply.isItem = command.code == Protocol.ITEM;
@@ -499,26 +498,17 @@ final class Engine {
         return true;
     }
 
-    /** Repeats a read whose value was too long: a plain GET as an item command, and that on a stream. */
-    private void escalate(Request request) {
-        if (request.command.code == Protocol.GET) {
-            restart(request, new ItemCommand(Verb.GET).build(request.command.key.array()));
-            datagrams.requeue(List.of(request), true);
-        } else {
-            restart(request, request.command);
-            request.needsStream = true;
-            stream(request, false);
-        }
-    }
-
-    /** Gives a read this command, a new ID and a new retry schedule. */
-    private void restart(Request request, Command command) {
-        withdraw(request);
-        request.command = command;
-        request.plainGet = null;
-        request.transfer = null;
+    /** Restarts a read on a new route. */
+    private void reroute(Request request) {
+        restart(request);
         request.servers = client.router.route(request.command, client.router.turns());
         request.turn = 0;
+    }
+
+    /** Gives a request a new ID and a new retry schedule. */
+    private void restart(Request request) {
+        withdraw(request);
+        request.transfer = null;
         request.sent = 0;
         request.timeouts = 0;
         request.scheduleStartMs = Clock.NEVER;
@@ -532,12 +522,16 @@ final class Engine {
         }
         overloadedServer = reply.server;
         int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
-        // The server is starting, or its pause would use up the deadline. Another one may answer now.
-        if (client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs)
-                && request.skippedPauses < Math.min(request.servers.size(), Timeouts.DEADLINE_SERVERS) - 1) {
-            client.router.suspect(request.server(), "it is starting or overloaded");
+        // The server is starting or outnumbered, or its pause would use up the deadline. Another one may answer now.
+        int code = request.command.code;
+        boolean isRefusal = reply.overloadWaitMs == null && (code == Protocol.ITEM || code == Protocol.SCAN);
+        boolean mayMoveOn = isRefusal
+            || client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs);
+        int serversMax = Math.min(request.servers.size(), isRefusal ? Integer.MAX_VALUE : Timeouts.DEADLINE_SERVERS);
+        if (mayMoveOn && request.skippedPauses < serversMax - 1) {
+            client.router.suspect(request.server(), "it is starting, outnumbered or overloaded");
             request.skippedPauses++;
-            resume(request);
+            resume(request, request.isAlone || !isRefusal);
         } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
             fail(request, new OverloadedException(reply.server + " is overloaded"));
         }
@@ -556,7 +550,7 @@ final class Engine {
         return true;
     }
 
-    private void resume(Request request) {
+    private void resume(Request request, boolean isAlone) {
         withdraw(request);
         request.turn++;
         if (request.transfer != null) {
@@ -568,11 +562,12 @@ final class Engine {
         // Servers other than Violet may have cached the overload reply under the old ID. An extension keeps its
         // ID, because a new one could execute it twice. So does a write that another server may have executed.
         boolean keepsId = client.hasBatchReply || client.secret != null;
-        if (!keepsId && request.command.code <= Protocol.REMOVE
-                && !request.mayHaveExecuted && request.awaited == null) {
+        boolean mayBeCached = request.command.code <= Protocol.REMOVE
+            || request.command.fallbackCode != 0 && !client.hasItems && 0 < request.pauses;
+        if (!keepsId && mayBeCached && !request.mayHaveExecuted && request.awaited == null) {
             identify(request, newId());
         }
-        datagrams.requeue(List.of(request), true);
+        datagrams.requeue(List.of(request), isAlone);
     }
 
     private void onTimer(long now) {
@@ -581,7 +576,7 @@ final class Engine {
         for (Request request : new ArrayList<>(paused.keySet())) {
             long until = paused.getOrDefault(request, Clock.NEVER);
             if (until <= now) {
-                resume(request);
+                resume(request, true);
             } else {
                 wakeAt(until);
             }

@@ -3,6 +3,7 @@
 package violet.client;
 
 import static violet.client.Violet.ITEM_KEY_BYTES_MAX;
+import static violet.client.Violet.KEY_BYTES_MAX;
 import static violet.client.Violet.LARGE_VALUE_BYTES_MAX;
 import static violet.client.Violet.NO_EXPIRY;
 
@@ -30,6 +31,7 @@ final class ItemCommand {
     private long token;
     private long delta;
     private long initial;
+    private int fallbackCode;
 
     ItemCommand(Verb verb) {
         this.verb = verb;
@@ -75,12 +77,19 @@ final class ItemCommand {
         return this;
     }
 
+    /** Names the plain command for a server that takes no items. It counts only for a key that fits it. */
+    ItemCommand fallback(int code) {
+        fallbackCode = code;
+        return this;
+    }
+
     Command build(byte[] key) {
         Arguments.checkKey(key, ITEM_KEY_BYTES_MAX);
         ByteBuffer field = Bytes.littleEndian(new byte[HEAD_BYTES + key.length + bytes.length]);
         field.put((byte) verb.ordinal()).put((byte) options).put((byte) key.length).putInt(flags);
         field.putLong(ttlMs).putLong(token).putLong(delta).putLong(initial).put(key).put(bytes);
-        return new Command(Protocol.ITEM, key, field.array(), verb != Verb.GET);
+        return new Command(
+            Protocol.ITEM, key, field.array(), verb != Verb.GET, key.length <= KEY_BYTES_MAX ? fallbackCode : 0);
     }
 
     /** The server would read a negative number as a very large one. */

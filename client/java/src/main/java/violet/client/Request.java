@@ -16,10 +16,8 @@ import violet.client.Violet.VioletException;
 /** The progress of one operation. It keeps its ID in and out of batches, so that it is executed once. */
 final class Request {
     final Call call;
-    /** A plain GET becomes an item command if the value is too long for it. */
+    /** It becomes its fallback if the server takes no items. */
     Command command;
-    /** The plain GET that an item command replaced from the start, or null. */
-    Command plainGet;
     ByteBuffer id;
     /** Its position among the writes of its session. */
     int sequence;
@@ -106,12 +104,6 @@ final class Request {
     byte[] datagram() {
         datagram = datagram == null ? Wire.envelope(id.array(), command.payload()) : datagram;
         return datagram;
-    }
-
-    /** Replaces a plain GET that was not sent under its current ID. */
-    void askForItem() {
-        plainGet = command;
-        command = new ItemCommand(Verb.GET).build(command.key.array());
     }
 
     void onSent(Server server) {

@@ -99,9 +99,10 @@ final class Transports {
     /** Whether a stream is better for a request that datagrams could carry. */
     boolean prefersStream(Request request, long now) {
         Command command = request.command;
-        boolean isItem = command.code == Protocol.ITEM
-            || command.code == Protocol.GET && client.isViolet() && client.itemsFromMs <= now;
-        if (!isItem || now < client.streamsFromMs) {
+        // Only datagrams carry a fallback, and only a read can return to them.
+        boolean mayStream = command.code == Protocol.ITEM
+            && (command.fallbackCode == 0 || !command.isWrite && client.isViolet() && client.itemsFromMs <= now);
+        if (!mayStream || now < client.streamsFromMs) {
             return false;
         }
         int bytes = valueBytes(command);

@@ -44,8 +44,8 @@ import java.util.stream.Collectors;
  *
  * <p>Keys are bytes, or text that is sent as UTF-8; they have 1 to 250 bytes. Values have up to 1 MiB.
  *
- * <p>{@code get}, {@code put} and {@code remove} work on any server with keys of up to 32 bytes and values of up to
- * 10,000. Longer ones, TTLs, tokens and counters need Violet. Conditional writes, {@code touch} and counters
+ * <p>{@code get}, {@code put} and {@code remove} work on a course server with keys of up to 32 bytes and values of up
+ * to 10,000. Longer ones, TTLs, tokens and counters need Violet. Conditional writes, {@code touch} and counters
  * always fail on a key that {@code putWithContext} wrote.
  *
  * <p>A request without a reply is retried at other servers under the same ID, so that the cluster executes it once.
@@ -109,11 +109,11 @@ public final class Violet implements AutoCloseable {
     private final EnginePool pool = new EnginePool(this);
     /** A batch was answered, so the servers are Violet nodes. */
     volatile boolean hasBatchReply;
-    /** The last item command was understood, so a lone GET starts as one, which has room for longer values. */
+    /** The last item command was understood. */
     volatile boolean hasItems;
     /** When batches may be sent in pieces again. */
     volatile long piecesFromMs;
-    /** When a plain GET may try a stream again, which needs item commands. */
+    /** When a get that has a fallback may try a stream again, which takes only item commands. */
     volatile long itemsFromMs;
     /** When a value that fits a datagram may try a stream again; 0 unless streams have failed. */
     volatile long streamsFromMs;
@@ -767,9 +767,7 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#get(String)}. */
         public static Operation<Optional<byte[]>> get(byte[] key) {
-            boolean isPlain = isPlainKey(key);
-            Command command = isPlain ? Command.plain(Protocol.GET, key, null) : new ItemCommand(Verb.GET).build(key);
-            return new Operation<>(command, VALUE);
+            return new Operation<>(new ItemCommand(Verb.GET).fallback(Protocol.GET).build(key), VALUE);
         }
 
         /** As {@link Violet#getItem(String)}. */
@@ -883,9 +881,7 @@ public final class Violet implements AutoCloseable {
 
         /** As {@link Violet#remove(String)}. */
         public static Operation<Boolean> remove(byte[] key) {
-            boolean isPlain = isPlainKey(key);
-            Command command =
-                isPlain ? Command.plain(Protocol.REMOVE, key, null) : new ItemCommand(Verb.REMOVE).build(key);
+            Command command = new ItemCommand(Verb.REMOVE).fallback(Protocol.REMOVE).build(key);
             return new Operation<>(command, Replies::wasThere);
         }
 
@@ -1453,7 +1449,7 @@ public final class Violet implements AutoCloseable {
         private Status() {}
 
         static boolean lacksItems(int code) {
-            return code == UNKNOWN_COMMAND || code == NOT_ACTIVATED || code == MALFORMED;
+            return code == UNKNOWN_COMMAND || code == NOT_ACTIVATED;
         }
 
         static String name(int code) {
