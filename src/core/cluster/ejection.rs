@@ -15,7 +15,7 @@
 //!
 //! At most one member in `EJECTED_SHARE` is ejected, and none while a member is down: a slow replica is better than none.
 
-use super::{ClusterView, MemberState, Peer};
+use super::{ClusterView, Member, MemberState, Peer};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use violet_base::time::{Duration, Instant};
 
@@ -257,7 +257,19 @@ pub fn should_be_ejected(view: &ClusterView, now: Instant, is_ejected: bool) -> 
     let ejected = others()
         .filter(|(index, it)| it.peer.member_status().ejected && comes_first(*index, &it.peer))
         .count();
-    let accusers = others().filter(|(_, member)| member.peer.lateness.accuses_me(now)).count();
+    // A link that is slow in both directions makes its ends accuse each other. The end with the lower ID then steps aside.
+    let late = || {
+        others().filter(|(_, member)| {
+            member.peer.lateness.is_accused() || member.peer.lateness.is_late_for(now, Duration::ZERO)
+        })
+    };
+    let other_end = late()
+        .next()
+        .map(|(index, _)| index)
+        .filter(|index| *index < view.me() && late().count() == 1 && !is_ejected);
+    let accuses =
+        |(index, member): &(u16, &Member)| member.peer.lateness.accuses_me(now) && Some(*index) != other_end;
+    let accusers = others().filter(accuses).count();
     let accusers_min = if members().count() < ACCUSERS_TWO_FROM { 1 } else { 2 };
     ejected < share_of(view, EJECTED_SHARE) && accusers_min <= accusers
 }
@@ -370,6 +382,14 @@ mod tests {
         assert!(should_be_ejected(&view, at(2_004), false));
         view.member(5).peer.say(MemberStatus { ejected: true, ..MemberStatus::default() });
         assert!(!should_be_ejected(&view, at(2_004), false), "one at a time");
+    }
+
+    #[test]
+    fn of_two_ejected_members_the_lower_id_stays_out() {
+        let view = view(8);
+        [1, 2].into_iter().for_each(|member| view.member(member).peer.lateness.on_accused(at(0), true));
+        view.member(5).peer.say(MemberStatus { ejected: true, ..MemberStatus::default() });
+        assert!(view.me() < 5 && should_be_ejected(&view, at(1), true));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::{Control, TICK_EVERY};
 use crate::cluster::membership::ListingReason;
-use crate::cluster::{ClusterView, Peer, majority};
+use crate::cluster::{ClusterView, Member, Peer, majority};
 use crate::node::metadata::persisted_state::PersistedState;
 use crate::outbox::Outbox;
 use crate::replica::state::guard::Refusal;
@@ -14,6 +14,9 @@ use violet_base::ids::MemberId;
 use violet_base::peer::Message;
 use violet_base::sorted::CompactSort;
 use violet_base::time::{Duration, Instant};
+
+/// A node that has regained its majority fences itself after this long, even if members are still syncing.
+const POSTPONED_FOR_MAX: Duration = Duration::from_secs(5);
 
 /// The controller's part of the guard.
 #[derive(Debug)]
@@ -30,6 +33,8 @@ pub(super) struct Guarding {
     holds_until: Instant,
     /// The last review at which the guard did not hold.
     failed_at: Instant,
+    /// Since when the node has had a majority.
+    majority_since: Option<Instant>,
     /// Whether this process has been able to answer items.
     has_served: bool,
     /// Whether the node tells the members that it is outnumbered. A new node does not, or new nodes would block each other.
@@ -47,6 +52,7 @@ impl Guarding {
             had_joined: false,
             holds_until: Instant::ZERO,
             failed_at: Instant::ZERO,
+            majority_since: None,
             has_served: false,
             is_outnumbered: false,
         }
@@ -84,12 +90,17 @@ impl Control {
         let mut counted = self.guarding.counted.clone();
         counted.retain(|id| !self.has_retired(&view, *id));
         let next = self.members_to_count(&view, &counted);
-        let blocked = self.obstacle_to_start(&view, &counted);
+        let mut blocked = self.obstacle_to_start(&view, &counted);
         if self.guarding.is_new {
             counted.clear();
         }
         let mut until =
             if blocked.is_some() { Instant::ZERO } else { self.majority_until(now, &view, &counted) };
+        let has_majority = now < until;
+        if has_majority && self.postpones_fence(now, &view) {
+            (until, blocked) = (Instant::ZERO, Some(Refusal::Rejoining));
+        }
+        self.guarding.majority_since = has_majority.then(|| self.guarding.majority_since.unwrap_or(now));
         if now < until {
             let next_until = self.majority_until(now, &view, &next);
             if now + 2 * TICK_EVERY < next_until {
@@ -106,7 +117,7 @@ impl Control {
             self.ask_for_replies(now, &view, &next, outbox);
         }
         let refusal = (until <= now).then(|| self.refusal_of(now, &view, &counted, blocked)).flatten();
-        self.guarding.is_outnumbered = refusal.is_some() && !self.guarding.is_new;
+        self.guarding.is_outnumbered = refusal.is_some() && !self.guarding.is_new && !has_majority;
         self.guarding.holds_until = until;
         self.node.states().guard.publish(until, 2 <= counted.len().max(next.len()), refusal);
     }
@@ -187,19 +198,38 @@ impl Control {
         })
     }
 
-    /// Fences the node if the guard has not held throughout, unless its catch-up is still to come.
+    /// Whether the guard has not held throughout, and no catch-up has begun since or is still to come.
+    fn needs_fence(&self, now: Instant) -> bool {
+        let states = self.node.states();
+        self.guarding.holds_until <= now
+            && !states.condition().is_fenced()
+            && states.fenced_at() < self.guarding.failed_at
+    }
+
+    /// Whether to refuse items a little longer, because members are back from a pause or a start. Until they are in sync, this
+    /// node is needed for plain reads and as the source of their sync.
+    fn postpones_fence(&self, now: Instant, view: &ClusterView) -> bool {
+        let is_syncing = |(index, member): (u16, &Member)| {
+            let status = member.peer.member_status();
+            now.since(member.peer.heard_at()) < self.reply_lasts(now)
+                && view.is_up(index)
+                && (status.paused || !status.full)
+        };
+        self.needs_fence(now)
+            && self.guarding.majority_since.is_none_or(|since| now.since(since) < POSTPONED_FOR_MAX)
+            && (!view.is_settled() || (0..).zip(view.members()).any(is_syncing))
+    }
+
+    /// Fences the node if it [needs](Self::needs_fence) that.
     fn on_majority(&mut self, now: Instant, view: &ClusterView, counted: &[MemberId], outbox: &mut Outbox) {
-        let (states, guarding) = (self.node.states(), &mut self.guarding);
-        if guarding.holds_until <= now {
-            if guarding.has_served {
-                states.guard.on_regained(now);
-            }
-            let is_covered = states.condition().is_fenced() || guarding.failed_at <= states.fenced_at();
-            if !is_covered && !inject!(self.node.replica(), minorities_are_not_fenced) {
-                self.node.fencing.rejoin(now, states.served_until().max(states.started_at()), outbox);
-            }
+        let states = self.node.states();
+        if self.guarding.holds_until <= now && self.guarding.has_served {
+            states.guard.on_regained(now);
         }
-        guarding.has_served |= states.condition().has_joined();
+        if self.needs_fence(now) && !inject!(self.node.replica(), minorities_are_not_fenced) {
+            self.node.fencing.rejoin(now, states.served_until().max(states.started_at()), outbox);
+        }
+        self.guarding.has_served |= states.condition().has_joined();
         self.note_service(match self.watching_since {
             // The alarm of a network partition has reached every node by then.
             Instant::FAR => now - 5 * self.node.view.suspect_after(now),
@@ -216,7 +246,7 @@ impl Control {
         }
     }
 
-    /// Pings half of the members before their replies expire, and all of them when that has not sufficed.
+    /// Pings half of the members before their replies expire, and all of them when that has not sufficed or one is missed.
     fn ask_for_replies(&self, now: Instant, view: &ClusterView, others: &[MemberId], outbox: &mut Outbox) {
         if others.len() < 2 || self.watching_since == Instant::FAR {
             return;
@@ -227,11 +257,19 @@ impl Control {
             |peer: &Peer| peer.reachability.replied_at() + due_after + 3 * TICK_EVERY + peer.round_trip();
         let is_urgent = majority::lasts_until(view, others, overdue_at) <= now;
         let count = if is_urgent { others.len() } else { others.len().div_ceil(2) };
-        for index in majority::successors(view, others).take(count) {
+        // Replies from after a member was missed prove that this node serves without it.
+        let missed_at = majority::successors(view, others)
+            .filter_map(|index| view.member(index).peer.missed_since())
+            .max()
+            .filter(|at| now.since(*at) < due_after);
+        for (rank, index) in majority::successors(view, others).enumerate() {
             let peer = &view.member(index).peer;
+            let replied_at = peer.reachability.replied_at();
+            let is_due = (rank < count && due_after < now.since(replied_at) + peer.round_trip() / 2)
+                || (peer.missed_since().is_none() && missed_at.is_some_and(|at| replied_at <= at));
             let every =
                 if is_urgent { TICK_EVERY * self.pace.stretch() } else { TICK_EVERY + peer.round_trip() };
-            if due_after < now.since(peer.reachability.replied_at()) && peer.take_ping(now, every) {
+            if is_due && peer.take_ping(now, every) {
                 self.node.link().send(now, view, index, &Message::Ping, outbox);
             }
         }

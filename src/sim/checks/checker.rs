@@ -316,7 +316,8 @@ impl KeyChecker<'_> {
                     && op.window().until < sent.since
                     && sent.overlaps(during)
             };
-            self.op(put).version < self.op(read).version
+            // A read that overlaps a later write does not record the version.
+            self.op(read).version.map_or(self.history.is_cache, |it| self.op(put).version < Some(it))
                 && self.history.ops.iter().any(|op| is_hit(op) || is_late_read(op))
         };
         let is_wiped = self.wipe_rounds.iter().any(|&(since, until)| {

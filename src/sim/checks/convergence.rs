@@ -39,6 +39,9 @@ pub fn restless(world: &World) -> Vec<String> {
     let mut lines: Vec<String> = restless.map(|(node, report)| format!("n{node}: {report:?}")).collect();
     let leaving = nodes.iter().filter(|node| world.hosts[**node].is_leaving());
     lines.extend(leaving.map(|node| format!("n{node} is leaving")));
+    lines.extend(
+        nodes.iter().filter(|it| world.hosts[**it].is_rejoining()).map(|it| format!("n{it} rejoins")),
+    );
     lines.extend(degraded(world));
     if lines.is_empty() {
         lines = misplaced(&world.hosts, &nodes);
@@ -62,7 +65,7 @@ pub fn is_calm(world: &World) -> bool {
             && report.hints == 0
             && report.unsettled == 0
     };
-    let is_unsure = |host: &Host| host.state == State::Paused || host.is_leaving();
+    let is_unsure = |host: &Host| host.state == State::Paused || host.is_leaving() || host.is_rejoining();
     !world.hosts.iter().any(is_unsure)
         && world.reports().iter().all(|(_, report)| is_calm(report))
         && degraded(world).is_empty()

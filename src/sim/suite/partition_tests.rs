@@ -3,11 +3,11 @@
 //! One writer on the majority's side changes each key in order, and both sides read without waiting for replies. In the loaded
 //! cases both sides also increment and compete for locks. Every reply must fit what was acknowledged before its request.
 
+use std::collections::BTreeSet;
+use violet_base::time::{Duration, Instant};
 use violet_sim::Bugs;
 use violet_sim::runs::script;
 use violet_sim::world::World;
-use std::collections::BTreeSet;
-use violet_base::time::{Duration, Instant};
 
 const STEP: Duration = Duration::from_millis(25);
 /// Enough keys that the nodes of both sides coordinate some.
@@ -176,7 +176,8 @@ fn fault_of(case: Case, bugs: Bugs) -> Option<String> {
         let sides = [minority[step % minority.len()], majority[step % majority.len()]];
         // An idle minority gets only the reads that it can answer without sending anything.
         for (node, key) in minority.iter().flat_map(|node| (0..KEYS).map(move |key| (*node, key))) {
-            let name = violet_client::wire::item::key_of(format!("k{key}").as_bytes()).expect("the name is valid");
+            let name =
+                violet_client::wire::item::key_of(format!("k{key}").as_bytes()).expect("the name is valid");
             if run.world.hosts[node].serves(&name) && (step + key) % 2 == 0 {
                 run.send(node, &[(Kind::Read, key)]);
             }
@@ -228,6 +229,19 @@ fn a_write_that_does_not_wait_for_the_minority_is_caught() {
         faults_of(&[3], &[0], &[900], Bugs { items_wait_for_nobody: true, ..Bugs::default() }),
         [""; 0]
     );
+}
+
+#[test]
+fn a_minority_that_does_not_catch_up_is_caught() {
+    let bugs = Bugs { minorities_are_not_fenced: true, ..Bugs::default() };
+    assert_ne!(faults_of(&[3, 4], &[0], &[1_300, 2_000], bugs), [""; 0]);
+}
+
+#[test]
+fn an_item_that_is_denied_while_its_replicas_are_away_is_caught() {
+    let scenario = include_str!("../scenarios/guard_orphans.txt");
+    let played = script::play_with(scenario, Bugs { orphans_prove_absence: true, ..Bugs::default() });
+    assert!(played.expect("the script is valid").contains("mc d add @k 0 0 1; x\n  STORED"));
 }
 
 #[test]

@@ -18,6 +18,7 @@ impl StatusReporter {
             Refusal::StartedWithout(members) => ("newer data may be on", members),
             Refusal::SeedsUnheard(members) => ("no answer from the seeds", members),
             Refusal::JoinedMinority(members) => ("joined the outnumbered", members),
+            Refusal::Rejoining => return None,
         };
         Some(format!("{cause} {}", self.names_of(members)?))
     }

@@ -36,6 +36,8 @@ pub enum Refusal {
     SeedsUnheard(Vec<MemberId>),
     /// It is new, and these members say that they are outnumbered.
     JoinedMinority(Vec<MemberId>),
+    /// It has a majority again, and has yet to catch up with it.
+    Rejoining,
 }
 
 impl Default for Guard {

@@ -7,6 +7,7 @@ use violet_base::ids::{MemberId, Version};
 use violet_base::metrics::Group;
 use violet_base::time::Instant;
 use violet_core::node::Admission;
+use violet_core::replica::state::guard::Refusal;
 use violet_core::requests::strict::status::StrictStatus;
 use violet_wire::Key;
 
@@ -113,6 +114,12 @@ impl Host {
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.node.states().condition().is_serving())
+    }
+
+    /// Whether it has regained its majority, and has yet to catch up.
+    #[must_use]
+    pub fn is_rejoining(&self) -> bool {
+        self.process.as_ref().is_some_and(|it| it.node.states().guard.refusal() == Some(Refusal::Rejoining))
     }
 
     /// Why it is not ready, as `/readyz` says.

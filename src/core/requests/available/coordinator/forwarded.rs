@@ -148,6 +148,9 @@ impl Coordinator {
         let holders = self.shared.holders(turn, partition);
         let mutation = Mutation { partition, key, change, holders: holders.as_slice() };
         let my_place = mutation.place_of(turn.view.me());
+        if arrival.op.client.is_item() && arrival.hops == 1 && my_place.is_some_and(|place| 0 < place) {
+            self.adopt_suspicion(turn, arrival, &mutation);
+        }
         let went_round = mutation.holders.len() <= usize::from(arrival.hops)
             && self.shared.rules.may_coordinate(turn, partition, Candidacy::LastResort);
         if my_place.is_some() && (went_round || self.accepts(turn, arrival, partition)) {

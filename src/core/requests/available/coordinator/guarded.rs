@@ -64,6 +64,21 @@ impl Coordinator {
         }
     }
 
+    /// Starts the wait for a coordinator that the front end has passed over, from when the front end began to wait for it.
+    #[cold]
+    pub(super) fn adopt_suspicion(&self, turn: &Turn<'_>, arrival: &Arrival<'_>, mutation: &Mutation<'_>) {
+        let view = turn.view;
+        let front_end = arrival.op.client.front_end.and_then(|id| view.index_of(id));
+        let has_same_holders =
+            front_end.is_some_and(|it| view.member(it).peer.member_status().layout == view.layout());
+        let Some(first) = mutation.other_at(mutation.leading_place(turn, false), view.me()) else { return };
+        // An item goes to another holder only after that much silence.
+        let (peer, asked_at) = (&view.member(first).peer, turn.now - self.shared.settings.suspect_after);
+        if has_same_holders && front_end != Some(first) && peer.heard_at() < asked_at {
+            peer.note_asked(asked_at);
+        }
+    }
+
     /// Delays a write by at most this time, and returns whether it did. The retry of one that has begun here goes on.
     #[cold]
     pub(super) fn delays_write(&self, turn: &mut Turn<'_>, arrival: &Arrival<'_>, time: Duration) -> bool {
