@@ -64,7 +64,7 @@ choices! {
     }
     /// What a cluster gives up in a network partition.
     Consistency {
-        /// Every side keeps serving, and the last writer wins.
+        /// Every side serves plain commands, and the last writer wins. The majority serves items.
         Available "available"
         /// Every key is linearizable. A side that cannot ensure that does not serve.
         Strict "strict"

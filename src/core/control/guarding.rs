@@ -172,8 +172,14 @@ impl Control {
             && !std::mem::replace(&mut guarding.had_joined, true)
             && others().any(|it| it.peer.member_status().joined)
             && outnumbered().next().is_none();
-        guarding.awaits_stored =
-            view.changed_replicas().unwrap_or(self.replicas) <= missing.len() && !has_joined_running;
+        // Forgetting one member does not bring back what the others have.
+        let known = self.membership.known();
+        let is_forgotten =
+            |id: &&MemberId| known.get(id).is_some_and(|it| it.listing_reason == ListingReason::Forgotten);
+        let absent = missing.len() + guarding.counted.iter().filter(is_forgotten).count();
+        guarding.awaits_stored = view.changed_replicas().unwrap_or(self.replicas) <= absent
+            && !missing.is_empty()
+            && !has_joined_running;
         guarding.awaits_stored.then_some(Refusal::StartedWithout(missing))
     }
 

@@ -178,9 +178,13 @@ impl Completeness {
         self.has_orphans.store(true, Ordering::Release);
     }
 
-    /// Clears the orphans once enough replicas have returned, or if they date from before `expired_before`.
-    pub fn review_orphans(&self, returned: &[MemberId], expired_before: u64) {
+    /// Clears the orphans once a replica of each has returned or all are forgotten, or if they date from before `expired_before`.
+    pub fn review_orphans(&self, returned: &[MemberId], forgotten: &[MemberId], expired_before: u64) {
         let mut orphans = self.orphans.lock();
+        let before = orphans.missing.len();
+        orphans.missing.retain(|id| !forgotten.contains(&MemberId(*id)));
+        // The other replicas of a forgotten member's partitions still have the data.
+        orphans.replicas_min = orphans.replicas_min.saturating_sub(before - orphans.missing.len()).max(1);
         orphans.missing.retain(|id| !returned.contains(&MemberId(*id)));
         if orphans.missing.len() < orphans.replicas_min || orphans.since < expired_before {
             *orphans = Orphans::default();
@@ -278,8 +282,21 @@ mod tests {
         let completeness = Completeness::default();
         for (returned, expired_before, remains) in [(3, 10, true), (1, 10, false), (3, 11, false)] {
             completeness.add_orphan(7, &[MemberId(1), MemberId(2)], 10);
-            completeness.review_orphans(&[MemberId(returned)], expired_before);
+            completeness.review_orphans(&[MemberId(returned)], &[], expired_before);
             assert_eq!(completeness.is_orphaned(7), remains);
+        }
+    }
+
+    #[test]
+    fn orphans_last_until_every_replica_is_forgotten_or_one_returns() {
+        let [a, b, c] = [1, 2, 3].map(MemberId);
+        for (returned, forgotten) in [(&[b][..], &[a][..]), (&[], &[a, b, c])] {
+            let completeness = Completeness::default();
+            completeness.add_orphan(7, &[a, b, c], 10);
+            (0..3).for_each(|_| completeness.review_orphans(&[], &[a], 0));
+            assert!(completeness.is_orphaned(7));
+            completeness.review_orphans(returned, forgotten, 0);
+            assert!(!completeness.is_orphaned(7));
         }
     }
 }

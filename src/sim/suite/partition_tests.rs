@@ -57,6 +57,11 @@ impl Call {
         self.reply.as_ref().filter(|(_, text)| text.starts_with(start)).map(|(at, _)| *at)
     }
 
+    /// A repeated delete finds nothing.
+    fn acknowledged(&self) -> Option<Instant> {
+        self.answered("HD").or(self.answered("NF"))
+    }
+
     fn number(&self) -> Option<usize> {
         self.reply.as_ref()?.1.strip_prefix("VA ")?.split_whitespace().nth(1)?.parse().ok()
     }
@@ -106,14 +111,14 @@ impl Run {
         });
     }
 
-    /// Starts the next write of each key whose writes have all been acknowledged.
+    /// Starts the next write of each key whose last one has been acknowledged, and repeats those that have failed.
     fn write(&mut self, majority: &[usize]) {
         for key in 0..KEYS {
             let last = self.calls.iter().rfind(|it| it.key == key && matches!(it.kind, Kind::Write(_)));
             let next = match last {
                 None => 0,
-                Some(it @ Call { kind: Kind::Write(number), .. }) if it.answered("HD").is_some() => {
-                    number + 1
+                Some(it @ Call { kind: Kind::Write(number), reply: Some(_), .. }) => {
+                    number + usize::from(it.acknowledged().is_some())
                 }
                 Some(_) => continue,
             };
@@ -121,11 +126,18 @@ impl Run {
         }
     }
 
+    fn has_progressed(&self) -> bool {
+        self.calls.iter().any(|it| matches!(it.kind, Kind::Write(1..)) && it.acknowledged().is_some())
+    }
+
     /// The first reply that no order of the commands explains.
     fn wrong_reply(&self) -> Option<&Call> {
         let (mut numbers, mut locks) = (BTreeSet::new(), BTreeSet::new());
         self.calls.iter().find(|call| match call.kind {
-            Kind::Write(_) => call.answered("NF").is_some(),
+            Kind::Write(_) => {
+                call.answered("NF").is_some()
+                    && self.calls.iter().filter(|it| (it.kind, it.key) == (call.kind, call.key)).count() == 1
+            }
             Kind::Read => {
                 call.answered("VA").or(call.answered("EN")).is_some_and(|at| !self.explains(call, at))
             }
@@ -137,10 +149,14 @@ impl Run {
     /// Whether a read has found the last acknowledged write, or one that was sent before its reply.
     fn explains(&self, read: &Call, answered_at: Instant) -> bool {
         let writes = self.calls.iter().filter(|it| it.key == read.key && matches!(it.kind, Kind::Write(_)));
-        let acknowledged =
-            writes.clone().filter(|it| it.answered("HD").is_some_and(|at| at <= read.sent_at)).count();
-        let sent = writes.filter(|it| it.sent_at < answered_at).count();
-        (acknowledged - 1..sent).any(|number| read.number() == (number % 3 != 2).then_some(number))
+        let number_of = |call: Option<&Call>| match call {
+            Some(Call { kind: Kind::Write(number), .. }) => *number,
+            _ => unreachable!("the first write precedes all reads"),
+        };
+        let acknowledged = writes.clone().rfind(|it| it.acknowledged().is_some_and(|at| at <= read.sent_at));
+        let sent = writes.clone().rfind(|it| it.sent_at < answered_at);
+        (number_of(acknowledged)..=number_of(sent))
+            .any(|number| read.number() == (number % 3 != 2).then_some(number))
     }
 }
 
@@ -191,13 +207,19 @@ fn fault_of(case: Case, bugs: Bugs) -> Option<String> {
     while !run.open.is_empty() {
         run.step();
     }
-    let progress =
-        run.calls.iter().filter(|it| matches!(it.kind, Kind::Write(1..)) && it.answered("HD").is_some());
+    // Writes that have timed out in the partition succeed after it.
+    for _ in 0..200 {
+        if run.has_progressed() {
+            break;
+        }
+        run.write(&majority);
+        run.step();
+    }
     let wrong = run.wrong_reply().map(|call| {
         let time = call.sent_at.since(healed_at - Duration::from_millis(length_ms));
         format!("{:?} of key {} via n{} after {time:?}: {:?}", call.kind, call.key, call.node, call.reply)
     });
-    let stalled = (progress.count() == 0).then(|| "no write was acknowledged".to_owned());
+    let stalled = (!run.has_progressed()).then(|| "no write was acknowledged".to_owned());
     wrong
         .or(stalled)
         .or(run.world.violations.first().map(|it| it.claim.to_owned()))
@@ -224,6 +246,14 @@ fn items_are_right_through_partitions() {
 }
 
 #[test]
+fn a_write_that_has_waited_through_the_heal_asks_the_member_that_it_skipped() {
+    for (direction, length_ms) in [(Direction::Both, 1_300), (Direction::ToMinority, 1_400)] {
+        let case = Case { nodes: 20, direction, is_loaded: true, round_trip_ms: 300, length_ms };
+        assert_eq!(fault_of(case, Bugs::default()), None);
+    }
+}
+
+#[test]
 fn a_write_that_does_not_wait_for_the_minority_is_caught() {
     assert_ne!(
         faults_of(&[3], &[0], &[900], Bugs { items_wait_for_nobody: true, ..Bugs::default() }),
@@ -246,7 +276,7 @@ fn an_item_that_is_denied_while_its_replicas_are_away_is_caught() {
 
 #[test]
 #[ignore = "it runs 1,392 cases"]
-fn items_are_right_through_partitions_of_every_length() {
+fn items_are_right_through_partitions_of_every_length_long_run() {
     let lengths_ms = Vec::from_iter((200..=3_000).step_by(100));
     let of_round_trip = |ms| faults_of(&[3, 4, 5, 20], &[ms], &lengths_ms, Bugs::default());
     let faults = std::thread::scope(|scope| {

@@ -124,7 +124,8 @@ impl Policer {
             return rate + rate * *steps / GROWTH_SHARE;
         }
         self.growth = Growth::DoubledFrom(rate);
-        2 * rate
+        // The path delivered the first rate even during the loss.
+        (2 * rate).max(self.first_rate)
     }
 }
 
@@ -155,5 +156,16 @@ mod tests {
         assert_eq!(policed[..2], [Some(2_000_000), Some(1_000_000)]);
         assert!(policed[2..51].iter().all(|rate| matches!(rate, Some(900_000..1_150_000))), "{policed:?}");
         assert_eq!(estimates(|frames| frames * 7 / 10).iter().flatten().count(), 4);
+    }
+
+    #[test]
+    fn the_first_round_without_loss_restores_the_delivered_rate() {
+        let (mut policer, now) = (Policer::default(), Instant::ZERO);
+        let round = |arrived| Round { frames: 100, arrived, bytes: 100_000, millis: 100 };
+        policer.on_heavy_loss(now, 200_000);
+        (0..5).for_each(|_| policer.on_round(now, round(20), true));
+        assert_eq!(policer.rate, Some(200_000 / RANDOM_BELOW_SHARE));
+        policer.on_round(now, round(100), true);
+        assert_eq!(policer.rate, Some(200_000 * 7 / 8));
     }
 }

@@ -55,6 +55,29 @@ impl Coordinator {
         }
     }
 
+    /// Ends a leadership that was taken without a member that is back, because that member may still think that it leads.
+    /// Returns whether there was such a leadership to review.
+    #[inline]
+    pub(super) fn review_skipped(&self, turn: &mut Turn<'_>, client: &Requester, partition: u16) -> bool {
+        let has_skipped = client.is_item() && self.leaderships.has_skipped(partition);
+        if has_skipped {
+            self.review_leaderships(turn);
+        }
+        has_skipped
+    }
+
+    /// Whether a write that has waited with its permit may no longer be evaluated with it.
+    pub(super) fn must_start_again(
+        &self,
+        turn: &mut Turn<'_>,
+        arrival: &Arrival<'_>,
+        mutation: &Mutation<'_>,
+    ) -> bool {
+        !self.guard_delay(turn, arrival, mutation).is_zero()
+            || (self.review_skipped(turn, &arrival.op.client, mutation.partition)
+                && !self.leaderships.has(mutation.partition))
+    }
+
     /// Under a weaker write rule, a replica may be left out at any time.
     #[cold]
     pub(super) fn wait_for_replicas(&self, turn: &Turn<'_>, partition: u16) -> Duration {
