@@ -153,7 +153,7 @@ fn a_cluster_that_is_not_ready_yet_is_waited_for() {
     let get = |list| run(&address, &["--servers", list, "--timeout-ms", "60000", "get", "key"], b"");
     expect![[r#"
         out: ""
-        err: "violet-client: the servers are overloaded or not ready yet; `violet-client top` shows their state\n"
+        err: "violet-client: the servers are overloaded, not ready yet, or without a majority; `violet-client health` shows why\n"
         exit: 4
         out: ""
         err: "violet-client: SERVER is overloaded or not ready yet\n"

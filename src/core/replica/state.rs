@@ -230,6 +230,10 @@ impl ReplicaStates {
     /// # Panics
     /// If the comparisons were accepted during the catch-up.
     pub fn end_sync(&self, proof: &sync_guard::Synced) {
+        self.advance_sync(proof, None);
+    }
+
+    fn advance_sync(&self, proof: &sync_guard::Synced, remaining: Option<SyncReason>) {
         let history = self.history.lock();
         if history.catch_up.round == proof.round
             && history.missed_write_at.get(&proof.partition) <= Some(&proof.since)
@@ -237,7 +241,7 @@ impl ReplicaStates {
         {
             let condition = self.condition();
             assert!(!condition.is_fenced() && !condition.is_unverified(), "a sync ends in {condition:?}");
-            self.syncing[usize::from(proof.partition)].store(None);
+            self.syncing[usize::from(proof.partition)].store(remaining);
         }
     }
 

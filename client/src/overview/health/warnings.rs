@@ -89,13 +89,13 @@ impl Health {
                 "no-majority",
                 "items are refused on",
                 self.affected(|report| Some(format!(" ({})", report.no_majority.as_ref()?))),
-                "Start the missing members or repair the network. If they are gone for good, run `violet-client forget` for each.",
+                "Start the missing members or repair the network. Run `violet-client forget ADDRESS` only for one that is gone for good, and not merely cut off. A restarted node accepts that after await-members-s.",
             ),
             (
                 "member-awaited",
                 "reads wait for absent replicas that may have newer data on",
                 self.affected(|report| Some(format!(" ({})", report.awaited.as_ref()?))),
-                "Start the missing members, or run `violet-client forget` for each that is gone for good. The wait also ends after await-members-s.",
+                "Start the missing members, or run `violet-client forget ADDRESS` for each that is gone for good. Plain reads wait only for await-members-s.",
             ),
             (
                 "link-cut",

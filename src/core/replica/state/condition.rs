@@ -19,6 +19,8 @@ pub enum SyncReason {
     MissedWrite,
     /// A new layout has assigned the partition to this node.
     Assigned,
+    /// The copy was compared with all reachable replicas, and waits for absent ones that may have newer data on disk.
+    AbsentReplicas,
 }
 
 /// The progress of joining a cluster.

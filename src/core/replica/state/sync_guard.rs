@@ -1,6 +1,6 @@
 //! The guard of the transition from `Syncing` to `InSync`. Anti-entropy supplies the evidence.
 
-use super::Rules;
+use super::{Rules, SyncReason};
 use crate::cluster::Turn;
 use violet_base::peer::progress::Impairment;
 use violet_base::time::Instant;
@@ -74,6 +74,10 @@ impl Rules {
         let only_former_has_all = !view.oldest_replicas(partition).contains(&view.me())
             && reachable().any(|replica| !is_current(replica) && source(replica).has_uncopied)
             && !in_sync().any(is_current);
-        (!newer_may_be_on_disk && !only_former_has_all).then_some(Synced { round, partition, since })
+        let synced = (!only_former_has_all).then_some(Synced { round, partition, since })?;
+        if newer_may_be_on_disk {
+            self.states.advance_sync(&synced, Some(SyncReason::AbsentReplicas));
+        }
+        (!newer_may_be_on_disk).then_some(synced)
     }
 }

@@ -31,7 +31,7 @@ impl Coordinator {
     }
 
     /// How long a write must wait before it is evaluated.
-    #[inline]
+    #[inline(always)]
     pub(super) fn guard_delay(
         &self,
         turn: &Turn<'_>,

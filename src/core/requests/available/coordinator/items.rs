@@ -8,7 +8,7 @@
 
 use super::Coordinator;
 use super::write_op::{Counted, WriteOp};
-use crate::cluster::Turn;
+use crate::cluster::{HolderInfo, Turn};
 use crate::requests::available::mutation::Mutation;
 use crate::requests::op::Change;
 use crate::requests::shared::items::encoded;
@@ -21,9 +21,12 @@ impl Coordinator {
     pub(super) fn cannot_evaluate(&self, turn: &Turn<'_>, mutation: &Mutation<'_>) -> bool {
         let (rules, Mutation { partition, key, change, holders }) = (&self.shared.rules, mutation);
         let is_current = || match change {
-            // The other holders help to find the status of a removal.
+            // A holder that was a replica before any change of the layout helps to find the status of a removal.
             Change::Remove => {
-                holders.iter().any(|it| it.current_replica || it.former)
+                let had_key =
+                    |it: &HolderInfo| if turn.view.is_settled() { it.current_replica } else { it.oldest };
+                holders.iter().any(|it| it.member != turn.view.me() && had_key(it))
+                    || rules.may_evaluate(turn, *partition, key)
                     || !rules.may_be_on_absent(*partition, key)
             }
             _ => rules.may_evaluate(turn, *partition, key),
