@@ -154,7 +154,7 @@ class _Run:
         # For the attempt of a request: its ID, and the limits on when the node may start it.
         self.id = b""
         self.start_within, self.start_by = _START_WITHIN, math.inf
-        # For a first attempt: its session and the number of its first command; and where reads need no hop.
+        # For a first attempt: its session and the number of its first command; and where it needs no hop.
         self.prefix, self.sequence = b"", 0
         self.replicas: Collection[Any] = ()
         # For a hand-over: the places of the commands that are not settled.
@@ -805,7 +805,7 @@ class _StreamPool:
             self.prepare(client, client._turns()[0], now)
 
     def reach(self, client: _BaseClient, run: _Run, now: float) -> None:
-        """Starts to open a stream to one of a run's replicas, for later reads."""
+        """Starts to open a stream to one of a run's replicas, for later calls."""
         if client._router is None or _ROUTED_STREAMS_MAX <= len(self.streams) or not client._link.has_stream():
             return
         if any(not one.is_ready and not one.error and one.server.address in run.replicas for one in self.streams):
