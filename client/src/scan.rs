@@ -48,4 +48,9 @@ impl Iterator for Scan<'_> {
         }
         self.keys.next().map(Ok)
     }
+
+    /// The lower bound is the number of keys that need no further request.
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.keys.len(), None)
+    }
 }

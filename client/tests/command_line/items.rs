@@ -1,5 +1,8 @@
 //! The commands that use items, and `activate`.
 
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
 use std::thread;
 
 use expect_test::expect;
@@ -197,6 +200,22 @@ fn a_scan_follows_its_cursor_past_empty_pages() {
         exit: 0
     "#]],
     );
+}
+
+#[test]
+fn a_scan_prints_each_page_before_the_next_and_ends_on_a_closed_pipe() {
+    let server = Server::open();
+    let mut child = Command::new(env!("CARGO_BIN_EXE_violet-client"))
+        .args(["--servers", &server.address().to_string(), "--timeout-ms", "60000", "scan", "p"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    server.answer_value(&server.receive(), b"\x01A\x02p1", 0);
+    let mut line = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    assert_eq!(line, "{\"key\":\"p1\"}\n");
+    server.answer_value(&server.receive(), b"\x01B\x02p2", 0);
+    assert_eq!(child.wait().unwrap().code(), Some(141));
 }
 
 #[test]
