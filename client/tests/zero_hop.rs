@@ -68,16 +68,24 @@ fn next(server: &Server, answer: impl Fn(&Server, &Received)) -> Received {
 }
 
 #[test]
-fn item_commands_go_to_the_coordinator() {
+fn item_commands_wait_for_no_table_and_then_go_to_the_coordinator() {
     let (coordinator, listed) = (Server::open(), Server::open());
     let members = [coordinator.address(), listed.address()];
     let policy = RetryPolicy::once(Duration::from_secs(30));
     let mut client = client(&[listed.address()]).with_policy(policy).without_second_server();
     let script = Script::play(move || {
-        introduce(&listed, &members);
+        // The first command arrives although no request for the table has been answered.
+        let (tables, commands): (Vec<_>, Vec<_>) = [listed.receive(), listed.receive()]
+            .into_iter()
+            .partition(|request| matches!(request.operation(), Operation::GetPlacement { .. }));
+        tell(&listed, &tables[0], &members);
+        if tables[0].operation() != (Operation::GetPlacement { offset: TAG_OFFSET }) {
+            introduce(&listed, &members);
+        }
+        listed.answer_item(&commands[0], b"1");
         (0..8).for_each(|_| coordinator.answer_item(&tagged(&coordinator), b"1"));
     });
-    (0..8).for_each(|_| assert_eq!(client.increment(&[1; 250], 1, None, None).unwrap(), 1));
+    (0..9).for_each(|_| assert_eq!(client.increment(&[1; 250], 1, None, None).unwrap(), 1));
     script.end();
 }
 
@@ -178,6 +186,7 @@ fn many_keys_go_to_their_holder_in_one_datagram() {
     let mut client = client(&[listed.address()]);
     let script = Script::play(move || {
         introduce(&listed, &members);
+        holder.answer(&tagged(&holder), Status::Success);
         let batch = tagged(&holder);
         assert_eq!(batch.operation(), Operation::Unknown(wire::batch::COMMAND));
         // From then on each comes alone, to the same member.
@@ -186,6 +195,8 @@ fn many_keys_go_to_their_holder_in_one_datagram() {
             holder.answer(&tagged(&holder), Status::NoSuchKey);
         }
     });
+    // A plain PUT waits for the table.
+    client.put(b"key", b"value", 0).unwrap();
     assert!(client.get_many(&[b"a", b"b"]).into_iter().all(|found| found.unwrap().is_none()));
     script.end();
 }
@@ -199,6 +210,7 @@ fn a_write_leaves_an_unlisted_member_that_refuses_its_tag_or_client() {
         let mut client = client(&members[1..]).with_policy(RetryPolicy::once(Duration::from_secs(60)));
         let script = Script::play(move || {
             introduce(&listed, &members);
+            foreign.answer(&tagged(&foreign), Status::Success);
             let first = tagged(&foreign);
             match refuses_tag {
                 true => foreign.send(&first, &TAG.refusal()),
@@ -208,6 +220,7 @@ fn a_write_leaves_an_unlisted_member_that_refuses_its_tag_or_client() {
             assert_eq!(first.bytes, second.bytes);
             listed.answer_item(&second, b"");
         });
+        client.put(b"key", b"value", 0).unwrap();
         client.put(&vec![1; key_bytes], b"value", 0).unwrap();
         assert_eq!(client.asked(), members);
         script.end();
