@@ -27,6 +27,7 @@ mod relay_tests;
 mod retention_tests;
 mod scan_tests;
 mod script_tests;
+mod shutdown_tests;
 mod siblings_tests;
 mod slow_start_tests;
 mod snapshot_tests;
