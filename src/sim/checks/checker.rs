@@ -308,6 +308,12 @@ impl KeyChecker<'_> {
         // A cache refreshes a record by writing it again, which can carry it past the WIPEOUTs of one node after another.
         let is_refreshed = |during: Window| {
             let is_hit = |op: &Op| op.seen == Seen::Found(put) && op.window().overlaps(during);
+            let is_unanswered = |op: &Op| {
+                op.key == self.key
+                    && op.action == Action::Get
+                    && op.seen == Seen::Nothing
+                    && op.window().overlaps(during)
+            };
             // The reply to a late retry is not recorded.
             let is_late_read = |op: &Op| {
                 let sent = Window { since: op.last_sent, until: op.last_sent + self.model.round_trip };
@@ -318,7 +324,7 @@ impl KeyChecker<'_> {
             };
             // A read that overlaps a later write does not record the version.
             self.op(read).version.map_or(self.history.is_cache, |it| self.op(put).version < Some(it))
-                && self.history.ops.iter().any(|op| is_hit(op) || is_late_read(op))
+                && self.history.ops.iter().any(|op| is_hit(op) || is_unanswered(op) || is_late_read(op))
         };
         let is_wiped = self.wipe_rounds.iter().any(|&(since, until)| {
             written < since && until < invoked && !is_refreshed(Window { since, until })

@@ -4,7 +4,7 @@ use super::{AFTERMATH, ANSWER_WITHIN, PROBES_MAX, REST_WITHIN, Stage, TOMBSTONES
 use crate::checks::checker;
 use crate::checks::checker::Violation;
 use crate::checks::convergence;
-use crate::checks::history::{Action, OpId, Seen};
+use crate::checks::history::{Action, Op, OpId, Seen};
 use crate::faults;
 use crate::faults::profile::FaultProfile;
 use crate::world::World;
@@ -12,7 +12,7 @@ use crate::world::client::{Client, ClientProfile, LATE_RETRY_WITHIN, key_of};
 use crate::world::host::{DiskState, Host, Preemption, REPLAY_STEP, ReadFaults, State};
 use crate::world::network::quiet;
 use violet_base::sorted::CompactSort;
-use violet_base::time::Duration;
+use violet_base::time::{Duration, Instant};
 use violet_client::RetryPolicy;
 use violet_link::{EndpointSet, Jitter, Settings};
 use violet_wire::Format;
@@ -190,10 +190,16 @@ impl Stage {
             let story = format!("op {id}\n{}", checker::tell(history, hosts, key, &[*id]));
             self.violations.push(Violation { claim: "acknowledged writes become durable in time", story });
         }
-        let lost = history
-            .ops
-            .iter()
-            .position(|op| op.lost_at.is_some_and(|at| op.is_lost() && !history.is_dropped(op, at)));
+        // A key is meant to be gone once the replicas have collected the tombstone of its removal.
+        let is_collected = |write: &Op, at: Instant| {
+            let removals = history.ops.iter().filter(|it| it.key == write.key && it.action == Action::Remove);
+            removals
+                .filter(|it| it.is_acknowledged())
+                .any(|it| write.version <= it.version && it.invoked + grace <= at)
+        };
+        let lost = history.ops.iter().position(|op| {
+            op.lost_at.is_some_and(|at| op.is_lost() && !history.is_dropped(op, at) && !is_collected(op, at))
+        });
         if let Some(id) = lost.filter(|_| self.profile == FaultProfile::Rolling) {
             let story = checker::tell(history, hosts, history.ops[id].key, &[id]);
             self.violations.push(Violation { claim: "one failure at a time loses nothing", story });
