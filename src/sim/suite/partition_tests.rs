@@ -274,14 +274,20 @@ fn an_item_that_is_denied_while_its_replicas_are_away_is_caught() {
     assert!(played.expect("the script is valid").contains("mc d add @k 0 0 1; x\n  STORED"));
 }
 
-#[test]
-#[ignore = "it runs 1,392 cases"]
-fn items_are_right_through_partitions_of_every_length_long_run() {
+fn check_every_length(round_trip_ms: u64) {
     let lengths_ms = Vec::from_iter((200..=3_000).step_by(100));
-    let of_round_trip = |ms| faults_of(&[3, 4, 5, 20], &[ms], &lengths_ms, Bugs::default());
-    let faults = std::thread::scope(|scope| {
-        let far = scope.spawn(|| of_round_trip(300));
-        [of_round_trip(0), far.join().expect("no node panics")].concat()
-    });
+    let faults = faults_of(&[3, 4, 5, 20], &[round_trip_ms], &lengths_ms, Bugs::default());
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+#[ignore = "it runs 696 cases"]
+fn items_are_right_through_partitions_of_every_length_nearby_long_run() {
+    check_every_length(0);
+}
+
+#[test]
+#[ignore = "it runs 696 cases"]
+fn items_are_right_through_partitions_of_every_length_across_sites_long_run() {
+    check_every_length(300);
 }

@@ -7,7 +7,8 @@ use std::process::Command;
 
 #[test]
 fn a_scan_names_unreachable_members_and_fails_without_a_majority() {
-    let mut nodes = Nodes::start(3, 3);
+    // By default the last node would refuse every scan, without naming a member.
+    let mut nodes = Nodes::with_settings(3, 3, "--minority-items serve");
     nodes.check("load", &lines(0..100, "v"), 0, "");
     let mut scan = nodes.client.scan(b"");
     assert!(scan.all(|key| key.is_ok()));
