@@ -26,6 +26,8 @@ const STEPS_MAX: usize = 64;
 const STEP_MIN: i64 = 50_000_000;
 /// A change of the system clock below this many nanoseconds may be an error of measurement, and is ignored.
 const SYSTEM_STEP_MIN: u64 = 100_000_000;
+/// Distinguishes the two writers of a process. The low half of a writer can mark a tombstone of an expiry.
+const UNORDERED_BIT: u64 = 1 << 32;
 
 /// Assigns versions: later than cluster time and than every version seen, and never the same twice.
 #[derive(Debug, Default)]
@@ -116,6 +118,19 @@ impl HybridClock {
             time: step(self.last.update(Ordering::Relaxed, Ordering::Relaxed, step)),
             writer: self.writer,
         }
+    }
+
+    /// The next version for a write that this node may store without leading its partition. It has a writer of its own.
+    #[must_use]
+    pub fn next_unordered(&self, now: Instant) -> Version {
+        Version { writer: self.writer ^ UNORDERED_BIT, ..self.next(now) }
+    }
+
+    /// Whether a version comes from this process's [`Self::next`] or [`Self::reserve`].
+    #[inline]
+    #[must_use]
+    pub fn has_ordered(&self, version: Version) -> bool {
+        version.writer == self.writer
     }
 
     /// Reserves versions for a batch, so that workers contend for the clock once per batch. A writer must check that each is

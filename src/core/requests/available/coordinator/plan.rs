@@ -10,6 +10,7 @@
 //! node is over its tombstone budget. The budget is waived while a recently heard member is unreachable.
 
 use super::Coordinator;
+use super::leadership::Permit;
 use super::write_op::{Found, Kind, WriteOp};
 use crate::cluster::{HolderInfo, Turn};
 use crate::requests::available::mutation::Mutation;
@@ -101,24 +102,38 @@ impl Coordinator {
             return Some(Plan::Store(Versioning::Next));
         }
         (op.kind, op.version) = (Kind::RemoveAgain, tombstone?.version);
-        Some(self.plan_unchanged(turn.now, op.version))
+        Some(self.plan_unchanged(turn.now, op))
     }
 
     /// The plan for an item command whose condition has failed against the record with version `seen`.
     pub(super) fn plan_failure(&self, now: Instant, status: Status, seen: Version, op: &mut WriteOp) -> Plan {
         op.kind = Kind::of_failure(status);
         op.version = seen;
-        self.plan_unchanged(now, seen)
+        let plan = self.plan_unchanged(now, op);
+        // Otherwise overlapping failures on one key would keep each other replicating it.
+        if let (Plan::RepeatRecord, Some(permit)) = (plan, &mut op.permit) {
+            self.leaderships.downgrade(op.partition, permit);
+        }
+        plan
     }
 
-    /// The plan for a mutation whose reply depends on the existing record with this version.
-    fn plan_unchanged(&self, now: Instant, version: Version) -> Plan {
-        if self.is_replicated(now, version) { Plan::Nothing } else { Plan::RepeatRecord }
+    /// The plan for a mutation whose reply depends on the existing record, which has the operation's version.
+    fn plan_unchanged(&self, now: Instant, op: &WriteOp) -> Plan {
+        match self.is_replicated(now, op.version, op.permit.as_ref()) {
+            true => Plan::Nothing,
+            false => Plan::RepeatRecord,
+        }
     }
 
-    /// Whether a record is so old that every replica has it.
-    pub(super) fn is_replicated(&self, now: Instant, version: Version) -> bool {
-        REMOVAL_KNOWN_AFTER < self.shared.clock.latest(now).since(Instant::from_nanos(version.time))
+    /// Whether every serving replica has a record: it is old, or this node has ordered its write, which has returned its permit.
+    pub(super) fn is_replicated(&self, now: Instant, version: Version, permit: Option<&Permit>) -> bool {
+        let clock = &self.shared.clock;
+        // A write that outlasts the guard returns its permit unfinished.
+        let has_finished = |permit: &Permit| {
+            permit.is_sole(now) && self.shared.states.guard.has_held_since(now, now - REMOVAL_KNOWN_AFTER)
+        };
+        REMOVAL_KNOWN_AFTER < clock.latest(now).since(Instant::from_nanos(version.time))
+            || (clock.has_ordered(version) && permit.is_some_and(has_finished))
     }
 
     /// Whether a tombstone here may be left from an earlier outage, so that the replicas must decide a REMOVE's status.
