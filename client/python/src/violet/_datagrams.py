@@ -759,6 +759,8 @@ class _Call:
         """Repeats a read whose value was too long on a stream."""
         request.is_streamed = self.client._has_items = True
         request.prefers_stream, self.lane = False, _BULK_WRITES if self.has_write else _BULK_READS
+        if self.streams is not None:
+            self.streams.expect_long_value(request)
         self.restart(request, is_alone=True)
 
     def repeat_as_plain(self, request: _Request) -> None:

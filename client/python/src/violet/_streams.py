@@ -37,6 +37,7 @@ from ._constants import (
     NOT_ACTIVATED,
     _ABANDONED_AGE_MAX,
     _ABANDONED_REPLIES_MAX,
+    _BULK_READS,
     _CALLS_PER_STREAM,
     _CANNOT_ENCRYPT,
     _CLIENT_KEY_REQUIRED,
@@ -354,7 +355,10 @@ class _Stream:
         if self.attempts and self.lane == _SMALL_READS:
             # A value that is unexpectedly long must not hold up the others.
             return self.replied_at + wait
-        if self.attempts:
+        if self.attempts and self.lane == _BULK_READS:
+            # A node that fetches the value from another site sends nothing before it has all of it.
+            wait = wait_max
+        elif self.attempts:
             transfer_wait = min(self.window_bytes, LARGE_VALUE_BYTES_MAX) / _STREAM_BYTES_PER_SECOND
             wait += max(transfer_wait if _SMALL_WRITES <= self.lane else 0.0, _STREAM_TRANSFER_WAIT_MIN)
             # A slow transfer has longer gaps, and a second copy would slow it further.
@@ -1359,6 +1363,12 @@ class _Streams(_StreamUser):
         for request in list(self.waiting):
             if self.fits_datagram(request):
                 self.fall_back(request)
+
+    def expect_long_value(self, request: _Request) -> None:
+        """Gives the streams that already carry a read the time that its long value needs."""
+        for stream, attempts in self.open.items():
+            if request in attempts and stream.lane < self.call.lane:
+                stream.lane, stream.is_stalled = self.call.lane, False
 
     def is_optional(self, request: _Request) -> bool:
         return request.prefers_stream and not (request.is_write and request.streamed)
