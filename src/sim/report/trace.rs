@@ -68,7 +68,7 @@ pub fn kind(to: SocketAddr, bytes: &[u8]) -> Kind {
         )) => Kind::Write,
         Some((_, Message::Stored { .. } | Message::WritesStored { .. })) => Kind::Stored,
         Some((_, Message::Read { .. } | Message::Reads { .. })) => Kind::Read,
-        Some((_, Message::ReadHit { .. })) => Kind::ReadHit,
+        Some((_, Message::ReadHit { .. } | Message::ReadTooLong { .. })) => Kind::ReadHit,
         Some((1.., Message::Pong)) => Kind::Answered,
         _ => Kind::Other,
     }

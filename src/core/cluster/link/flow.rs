@@ -214,6 +214,18 @@ impl Flow {
         !self.is_loaded() && (bytes <= SMALL_BYTES_MAX || !self.is_far() || bytes <= self.datagram_room())
     }
 
+    /// Whether the link can carry an optional copy of a large value.
+    #[must_use]
+    pub fn can_stream(&self) -> bool {
+        !self.is_loaded() && !self.state.lock().stream.is_broken()
+    }
+
+    /// Whether the stream has nothing queued or in flight.
+    #[must_use]
+    pub fn is_stream_idle(&self) -> bool {
+        !self.state.lock().stream.is_busy()
+    }
+
     /// Whether the datagram window has room. Work that is `admitted` already may exceed it: by a quarter, or far more behind a
     /// policer, where the excess builds no queue.
     #[must_use]

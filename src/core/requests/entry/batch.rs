@@ -29,8 +29,14 @@ impl Requests {
         if self.shared.batches.is_full() {
             return self.shared.shed(turn, &op.client, Metric::ShedPending);
         }
-        // A retry runs again, and the batch of the first attempt takes its reply.
         let token = RequestKey::of(op.datagram).short();
+        // A retry runs again once the first attempt is overdue, and the batch of that attempt takes its reply.
+        if let Some(since) = self.shared.batch_waits_since(token)
+            && (turn.now.since(since) < self.network_time(turn, op, 0) / 2
+                || self.delay_of(turn, op, since).is_some())
+        {
+            return turn.outbox.count(Metric::DroppedDuplicate);
+        }
         let reply_to = ReplyTo::BatchSlot { batch: token, place: 0 };
         let read = Op { client: Requester { reply_to, needs_proxy: true, ..op.client }, ..*op };
         turn.outbox.count(Metric::BatchedRequests);
