@@ -3,9 +3,10 @@
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
 //! those to a verdict, [`noise`] repeats disturbed rows, and [`report`] formats them. [`storage`] measures the rows that depend on the disk,
 //! [`scale`] those of large clusters, [`course`] those on the course's network, [`strict`] those of strict mode,
-//! [`clients`] those of applications' loads, and [`steady`] those that look for stalls.
+//! [`clients`] those of applications' loads, [`bulk`] those that pass over all keys, and [`steady`] those that look for stalls.
 //! See "Speed goals" in `docs/benchmark-method.md`.
 
+mod bulk;
 mod clients;
 mod course;
 mod flood;

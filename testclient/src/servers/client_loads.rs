@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use violet_client::Format;
 use violet_client::members::key;
-use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol, Shape, Verb, Workload, batches_items};
+use violet_measure::bench::pipelined::{
+    Change, Entry, Pipelined, Protocol, Shape, Verb, Workload, batches_items,
+};
 
 use crate::servers::own::{Home, OwnCluster};
 use violet_measure::interrupt::Stop;
@@ -68,6 +70,9 @@ pub struct ClientLoad {
     /// The keys do not fit, so the server evicts.
     pub is_full_cache: bool,
     pub encrypted: Encrypted,
+    pub change: Change,
+    /// Every copy is fsynced before the reply.
+    pub is_durable: bool,
 }
 
 /// Where and how a server takes a load.
@@ -93,6 +98,8 @@ impl ClientLoad {
         depth: 64,
         is_full_cache: false,
         encrypted: Encrypted::Default,
+        change: Change::Set,
+        is_durable: false,
     };
     pub const ITEMS: Self = Self { shape: Shape::Items, ..Self::PLAIN };
     pub const GETS: Self = Self { get_percent: 100, ..Self::PLAIN };
@@ -128,6 +135,7 @@ impl ClientLoad {
                 home.settings.push(format!("{name}{value}"));
             }
         }
+        home.has_data |= self.is_durable;
         let Some(protocol) = self.memcached_protocol() else {
             let cluster = OwnCluster::start(&home, self.nodes, &Stop::default())?;
             let (protocol, servers) = (self.native_protocol(&cluster)?, cluster.servers.clone());
@@ -163,10 +171,15 @@ impl ClientLoad {
         })
     }
 
-    /// Stores every key, or fills a cache until it evicts.
+    /// Stores every key that the load expects, or fills a cache until it evicts.
     pub fn preload(&self, Endpoint { protocol, servers }: &Endpoint, seed: u64) -> Result<()> {
+        if matches!(self.change, Change::Increment | Change::Lock) {
+            return Ok(());
+        }
         let keys = if self.is_full_cache { CACHE_FILL_KEYS } else { self.keys };
-        Pipelined::new(*protocol, servers, Workload { keys, ..self.workload(seed) }, 0)?.preload()?;
+        let clients = self.clients.max(CLIENTS);
+        Pipelined::new(*protocol, servers, Workload { keys, clients, ..self.workload(seed) }, 0)?
+            .preload()?;
         if self.is_full_cache {
             ensure!(memcached_stat(servers[0], "evictions")? != "0", "{keys} items did not fill the cache");
         }
@@ -177,7 +190,11 @@ impl ClientLoad {
     pub fn open(&self, endpoint: &Endpoint, seed: u64, run: u32) -> Result<Pipelined> {
         let entry = if self.interface == Interface::Unrouted { Entry::Random } else { Entry::Owner };
         let load = Pipelined::new(endpoint.protocol, &endpoint.servers, self.workload(seed), run)?;
-        Ok(load.with_entry(entry).with_order(self.order).with_misses(self.miss_percent))
+        Ok(load
+            .with_entry(entry)
+            .with_order(self.order)
+            .with_misses(self.miss_percent)
+            .with_change(self.change))
     }
 
     fn workload(&self, seed: u64) -> Workload {

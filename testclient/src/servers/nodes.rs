@@ -88,7 +88,17 @@ impl Nodes {
         fs::create_dir_all(&recipe.directory).with_context(|| cannot("create", &recipe.directory))?;
         let key = recipe.directory.join("cluster.key");
         write(&key, &Random::new(Random::fresh_seed()).bytes(32))?;
-        let slot = |&address: &SocketAddr| Slot {
+        let mut nodes = Self { recipe, key, slots: Vec::new(), watch: None };
+        addresses.iter().for_each(|address| _ = nodes.add(*address));
+        Ok(nodes)
+    }
+
+    /// Adds a node that is not started yet, and returns its index.
+    pub fn add(&mut self, address: SocketAddr) -> usize {
+        let index = self.slots.len();
+        // Logs are appended to over the starts of one run; those of the last run would only confuse.
+        let _ = fs::remove_file(log_path(&self.recipe.directory, index));
+        self.slots.push(Slot {
             address,
             namespace: None,
             user: None,
@@ -97,13 +107,8 @@ impl Nodes {
             is_other: false,
             child: None,
             is_stopped: false,
-        };
-        let slots: Vec<Slot> = addresses.iter().map(slot).collect();
-        for index in 0..slots.len() {
-            // Logs are appended to over the starts of one run; those of the last run would only confuse.
-            let _ = fs::remove_file(log_path(&recipe.directory, index));
-        }
-        Ok(Self { recipe, key, slots, watch: None })
+        });
+        index
     }
 
     /// The addresses of all nodes, running or not.

@@ -5,14 +5,14 @@
 
 use anyhow::{Context, Result};
 use violet_cli_support::child;
-use violet_measure::bench::pipelined::{Protocol, ThroughLibrary};
+use violet_measure::bench::pipelined::{Change, Protocol, ThroughLibrary};
 use violet_measure::bench::{Peer, Pinning, is_installed, with_loopback_mtu};
 
 use super::outcome::{Measured, skip};
 use super::rows::Baseline;
 use super::runner::Runner;
 use super::sample::{BEST_CASE, MEMCACHED, PROXIED, VIOLET};
-use crate::bench::subjects::{self, PORTS, REPLICAS, Running, Sharding};
+use crate::bench::subjects::{self, FSYNC_ALWAYS, PORTS, REPLICAS, Running, Sharding};
 use crate::bench::turns::with_long_timeouts;
 use crate::servers::client_loads::{ClientLoad, Endpoint, Interface, memcached_stat};
 use crate::servers::own::Home;
@@ -46,6 +46,10 @@ fn compare(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Measure
     }
     let samples = runner.interleave(&mut sides, |side, round| {
         side.run(|side| {
+            // A condition usually fails on a recent record, such as a lock.
+            if side.load.change == Change::FailedAdd {
+                side.load.preload(&side.endpoint, runner.seed)?;
+            }
             let mut stream = side.load.open(&side.endpoint, runner.seed, round)?;
             if side.series == VIOLET && side.load.interface == Interface::Library {
                 let stream = &mut ThroughLibrary::new(stream, &side.endpoint.servers)?;
@@ -120,7 +124,8 @@ impl Side {
         load: ClientLoad,
         port: u16,
     ) -> Result<Self> {
-        let cluster = subjects::sharded_peer(peer, sharding, &runner.directory, port, load.nodes, &[])?;
+        let options = if load.is_durable { FSYNC_ALWAYS.as_slice() } else { &[] };
+        let cluster = subjects::sharded_peer(peer, sharding, &runner.directory, port, load.nodes, options)?;
         let (series, awaited, note) = match sharding {
             Sharding::Proxy => (PROXIED, 0, "twemproxy cannot pass WAIT on".to_owned()),
             Sharding::Cluster | Sharding::Client => {
@@ -129,6 +134,7 @@ impl Side {
         };
         let protocol = match load.interface {
             Interface::MultiGet => Protocol::RespMultiGet(awaited),
+            _ if load.is_durable => Protocol::RespDurable(awaited),
             _ => Protocol::Resp(awaited),
         };
         let endpoint = Endpoint { protocol, servers: cluster.servers.clone() };

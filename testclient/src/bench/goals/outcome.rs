@@ -124,6 +124,7 @@ impl Outcome {
             | Method::Memory
             | Method::Storage(Storage::GetRate)
             | Method::Clients(..)
+            | Method::Bulk(_)
             | Method::Strict(_) => baseline.map(|name| ratios[name]),
             Method::Storage(Storage::ColdLatency | Storage::SyncLatency) => added_latency(&samples),
             Method::Storage(Storage::Amplification(_)) => Summary::of(series(&samples, VIOLET).map(compared)),

@@ -81,9 +81,11 @@ fn section(outcome: &Outcome) -> String {
     };
     let body = match outcome.row.method {
         Method::Memory => table(outcome, &["RSS growth, B/key", "total RSS, B/key"], memory_cells),
-        Method::Compare(_) | Method::Overload(_) | Method::Strict(_) | Method::Clients(..) => {
-            table(outcome, &RATE_HEADINGS, rate_cells)
-        }
+        Method::Compare(_)
+        | Method::Overload(_)
+        | Method::Strict(_)
+        | Method::Clients(..)
+        | Method::Bulk(_) => table(outcome, &RATE_HEADINGS, rate_cells),
         Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) | Method::Steady(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells) + &timeline(&outcome.samples)
         }

@@ -6,6 +6,7 @@ use violet_client::Format;
 
 pub use crate::servers::client_loads::CLIENTS;
 use crate::servers::client_loads::{ClientLoad, Encrypted, Interface};
+use violet_measure::bench::pipelined::Change;
 use violet_measure::load::IdKind;
 use violet_measure::workload::KeyOrder;
 
@@ -64,6 +65,18 @@ pub enum Method {
     /// A large-cluster row, with its node count.
     Scale(usize, Scale),
     Course(Course),
+    Bulk(Bulk),
+}
+
+/// One pass over all keys, which is compared in keys per second.
+#[derive(Clone, Copy, Debug)]
+pub enum Bulk {
+    /// The command line lists the keys of three nodes.
+    Scan,
+    /// A second node copies 100 MB in values of this length.
+    Join(usize),
+    /// A node reads as much from its files.
+    Restart(usize),
 }
 
 /// A closed loop on the course's network.
@@ -223,6 +236,9 @@ const UNENCRYPTED_LARGE_SETS: ClientLoad = ClientLoad {
     depth: 1,
     ..ClientLoad::MEMCACHED_SETS
 };
+const SINGLE_SETS: ClientLoad =
+    ClientLoad { keys: 10_000, get_percent: 0, clients: 64, depth: 1, ..ClientLoad::ITEMS };
+const DURABLE_SETS: ClientLoad = ClientLoad { is_durable: true, ..SINGLE_SETS };
 const BATCHED: Comparison =
     Comparison { nodes: 1, clients: CLIENTS, depth: 64, mtu: None, is_sync: false, has_echo: false };
 const UNBATCHED: Comparison = Comparison { nodes: 15, depth: 1, ..BATCHED };
@@ -411,6 +427,48 @@ pub const ROWS: &[Row] = &[
         goal: Some(Goal::AtLeast(0.7)),
     },
     Row {
+        name: "items-redis",
+        what: "3 nodes, depth 64: items with long names and TTLs, WAIT 2",
+        method: Method::Clients(ClientLoad::ITEMS, Baseline::Redis),
+        goal: None,
+    },
+    Row {
+        name: "failed-add",
+        what: "3 nodes, 64 clients: adds of recently written items, WAIT 2",
+        method: Method::Clients(ClientLoad { change: Change::FailedAdd, ..SINGLE_SETS }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(0.85)),
+    },
+    Row {
+        name: "counter",
+        what: "3 nodes, 64 clients: increments, WAIT 2",
+        method: Method::Clients(ClientLoad { change: Change::Increment, ..SINGLE_SETS }, Baseline::Redis),
+        goal: None,
+    },
+    Row {
+        name: "lock",
+        what: "3 nodes, 64 clients: an add and then its delete, WAIT 2",
+        method: Method::Clients(ClientLoad { change: Change::Lock, ..SINGLE_SETS }, Baseline::Redis),
+        goal: None,
+    },
+    Row {
+        name: "durable-c1",
+        what: "3 nodes with --data, one client: sets / appendfsync always and WAITAOF 1 2",
+        method: Method::Clients(ClientLoad { clients: 1, ..DURABLE_SETS }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(1.2)),
+    },
+    Row {
+        name: "durable-c64",
+        what: "the same with 64 clients",
+        method: Method::Clients(DURABLE_SETS, Baseline::Redis),
+        goal: Some(Goal::AtLeast(2.0)),
+    },
+    Row {
+        name: "durable-d64",
+        what: "the same with 16 clients at depth 64",
+        method: Method::Clients(ClientLoad { clients: CLIENTS, depth: 64, ..DURABLE_SETS }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(2.0)),
+    },
+    Row {
         name: "unrouted",
         what: "3 nodes, depth 64: batches to random nodes / to their coordinators",
         method: Method::Clients(
@@ -478,6 +536,36 @@ pub const ROWS: &[Row] = &[
             Baseline::Memcached,
         ),
         goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
+        name: "cli-scan",
+        what: "3 nodes, 200,000 items: violet-client scan / redis-cli --scan",
+        method: Method::Bulk(Bulk::Scan),
+        goal: Some(Goal::AtLeast(1.0)),
+    },
+    Row {
+        name: "join-1k",
+        what: "a second node copies 100 MB in values of 1,000 B / a replica's diskless sync",
+        method: Method::Bulk(Bulk::Join(1_000)),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "join-100",
+        what: "the same with values of 100 B",
+        method: Method::Bulk(Bulk::Join(100)),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "restart-1k",
+        what: "a node reads its log with 100 MB in values of 1,000 B / loading an RDB file",
+        method: Method::Bulk(Bulk::Restart(1_000)),
+        goal: Some(Goal::AtLeast(2.0)),
+    },
+    Row {
+        name: "restart-100",
+        what: "the same with values of 100 B",
+        method: Method::Bulk(Bulk::Restart(100)),
+        goal: Some(Goal::AtLeast(2.0)),
     },
     Row {
         name: "sync-p50",

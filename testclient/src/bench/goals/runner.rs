@@ -19,8 +19,8 @@ use violet_results::result_file;
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
 use super::sample::{self, ECHO, PEAK, Sample, VIOLET, rss_bytes};
-use super::{clients, course, steady, storage, strict};
-use crate::bench::subjects::{self, PORTS, REPLICAS, Running};
+use super::{bulk, clients, course, steady, storage, strict};
+use crate::bench::subjects::{self, FSYNC_ALWAYS, PORTS, REPLICAS, Running};
 use crate::servers::client_loads::HEADER_BYTES;
 use crate::servers::own::Home;
 use violet_measure::load::IdKind;
@@ -88,6 +88,7 @@ impl<'a> Runner<'a> {
             Method::Overload(format) => self.overload(format),
             Method::Memory => self.memory(),
             Method::Storage(method) => return storage::measure(self, row, method),
+            Method::Bulk(method) => return Outcome::of_measured(row, bulk::measure(self, method)),
             Method::Steady(method) => return Outcome::of_measured(row, steady::measure(self, method)),
             Method::Clients(load, baseline) => {
                 return Outcome::of_measured(row, clients::measure(self, load, baseline));
@@ -194,7 +195,7 @@ impl<'a> Runner<'a> {
             // An earlier run may have left one.
             let _ = std::fs::remove_dir_all(&data);
             settings = vec![format!("data={}", data.display()), "durability=sync".to_owned()];
-            options = &["--appendonly", "yes", "--appendfsync", "always"];
+            options = &FSYNC_ALWAYS;
         }
         let mut all = vec![self.start_violet(nodes, protocol, pinning, &settings)?];
         for (&peer, index) in self.peers.iter().zip(1..) {

@@ -15,6 +15,8 @@ use super::{REPLICAS, Running, await_ready, ports, running, start};
 
 /// The program of twemproxy. Debian installs it in a directory that only root has on `PATH`.
 const TWEMPROXY: [&str; 2] = ["nutcracker", "/usr/sbin/nutcracker"];
+/// The options with which a server fsyncs each write before it replies.
+pub const FSYNC_ALWAYS: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
 
 /// Who assigns keys to masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,7 +143,7 @@ fn form_cluster(children: &mut Children, name: &str, nodes: &[SocketAddr], maste
 }
 
 /// Sends Redis an inline command, and returns the reply without a bulk string's length prefix.
-fn tell(node: SocketAddr, command: &str) -> Result<String> {
+pub fn tell(node: SocketAddr, command: &str) -> Result<String> {
     let exchange = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(node)?;
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;

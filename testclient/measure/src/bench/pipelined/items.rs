@@ -10,8 +10,8 @@ use violet_client::{Format, MessageId, Status, Value};
 
 use super::super::codec::{Answer, Kind};
 use super::super::contents::Contents;
-use super::Operation;
 use super::resp::TIMEOUT;
+use super::{Change, Operation};
 use crate::sockets;
 
 /// Writes and checks the commands of one client.
@@ -35,20 +35,29 @@ impl ItemCodec {
         self.contents.write_name(operation.key, &mut self.scratch);
         let (name_bytes, mut command) = (self.scratch.len(), Command::default());
         if operation.kind == Kind::Put {
-            self.contents.write_value(operation.key, put, &mut self.scratch);
-            (command.verb, command.expiry) = (Verb::Set, Expiry::AfterMs(self.ttl_ms));
+            let expiry = Expiry::AfterMs(self.ttl_ms);
+            command = match operation.change {
+                Change::Set => Command { verb: Verb::Set, expiry, ..command },
+                Change::FailedAdd | Change::Lock => Command { verb: Verb::Add, expiry, ..command },
+                Change::Increment => Command { verb: Verb::Increment, delta: 1, initial: Some(1), ..command },
+                Change::Unlock => Command { verb: Verb::Remove, ..command },
+            };
+            if matches!(command.verb, Verb::Set | Verb::Add) {
+                self.contents.write_value(operation.key, put, &mut self.scratch);
+            }
         }
         let (name, bytes) = self.scratch.split_at(name_bytes);
         Command { name, value: Value { bytes, version: 0 }, ..command }.encode(self.format, id, out);
     }
 
-    pub fn check(&self, &Operation { kind, key, .. }: &Operation, datagram: &[u8]) -> Answer {
+    pub fn check(&self, &Operation { kind, key, change, .. }: &Operation, datagram: &[u8]) -> Answer {
         let Ok(response) = decode_response(self.format, item::COMMAND, datagram) else {
             return Answer::Wrong;
         };
         let is_right = match (response.status, kind) {
             (Status::Overload | item::NOT_ACTIVATED, _) => return Answer::Refused,
-            (Status::Success, Kind::Put) => true,
+            (Status::Success, Kind::Put) => change != Change::FailedAdd,
+            (item::CONFLICT, Kind::Put) => change == Change::FailedAdd,
             (Status::Success, Kind::Get) => {
                 let reply = response.value.and_then(|value| Reply::decode(value.bytes));
                 reply.is_some_and(|reply| 0 < reply.ttl_ms && self.contents.is_value(key, reply.value.bytes))
@@ -125,7 +134,7 @@ mod tests {
             let value = (status == Status::Success).then_some(Value { bytes: &reply, version: 0 });
             let response = Response { value, ..Response::of_status(MessageId([b'v'; 16]), status) };
             encode_response(Format::Raw, &response, &mut datagram);
-            let read = Operation { kind: Kind::Get, key, answer: None };
+            let read = Operation::new(Kind::Get, key);
             assert_eq!(codec.check(&read, &datagram), expected, "{key} {status:?}");
         }
     }

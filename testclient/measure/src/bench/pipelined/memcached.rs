@@ -228,8 +228,7 @@ mod tests {
         contents.write_value(4, 0, &mut text);
         text.extend_from_slice(b"\r\nEND\r\n");
         for size in [1, 7, text.len()] {
-            let mut operations =
-                [0, ABSENT, 2, 3, 4].map(|key| Operation { kind: Kind::Get, key, answer: None });
+            let mut operations = [0, ABSENT, 2, 3, 4].map(|key| Operation::new(Kind::Get, key));
             operations[0].kind = Kind::Put;
             let mut replies = Replies::new(&contents, Verb::Set);
             let complete =
@@ -255,7 +254,7 @@ mod tests {
             [b"VALUE ", &contents.key(key)[..], b" 0 100\r\n", &contents.value(value, 0), b"\r\n"].concat()
         };
         let text = [hit(0, 0), hit(2, 9), hit(0, 0), b"END\r\n".to_vec()].concat();
-        let mut operations = [0, 1, 2, 0].map(|key| Operation { kind: Kind::Get, key, answer: None });
+        let mut operations = [0, 1, 2, 0].map(|key| Operation::new(Kind::Get, key));
         let mut replies = Replies { is_multi_key: true, ..Replies::new(&contents, Verb::Set) };
         let complete = text.chunks(7).position(|bytes| replies.on_bytes(bytes, &mut operations).unwrap());
         assert_eq!(complete, Some(text.chunks(7).count() - 1));

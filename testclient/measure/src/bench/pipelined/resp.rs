@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::super::codec::{Answer, Kind};
 use super::super::contents::{Contents, KEY_BYTES};
 use super::super::redis::{self, Reply};
-use super::{Operation, Transport, write_decimal};
+use super::{Change, Operation, Transport, write_decimal};
 
 /// TCP loses nothing, so a server that is silent for this long has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,8 +21,9 @@ pub struct Resp {
     /// What precedes the key of a `SET`, and what follows its value.
     set_start: &'static str,
     set_end: String,
-    /// The `WAIT` command and its expected result.
+    /// The `WAIT` or `WAITAOF` command, and its expected reply.
     wait: Option<(String, String)>,
+    replicas: usize,
     has_multi_key_gets: bool,
     sets: u32,
     replies_seen: usize,
@@ -37,14 +38,14 @@ impl Resp {
             Some(ttl) => ("*5\r\n$3\r\nSET\r\n", format!("\r\n$2\r\nEX\r\n${}\r\n{ttl}\r\n", ttl.len())),
             None => ("*3\r\n$3\r\nSET\r\n", "\r\n".to_owned()),
         };
-        let count = replicas.to_string();
-        let wait = format!("*3\r\n$4\r\nWAIT\r\n${}\r\n{count}\r\n$1\r\n0\r\n", count.len());
+        let wait = (command(&["WAIT", &replicas.to_string(), "0"]), format!(":{replicas}\r\n"));
         Ok(Self {
             streams: masters.iter().map(connect).collect::<io::Result<_>>()?,
             contents: contents.clone(),
             set_start,
             set_end,
-            wait: (0 < replicas).then_some((wait, count)),
+            wait: (0 < replicas).then_some(wait),
+            replicas,
             has_multi_key_gets: false,
             sets: 0,
             replies_seen: 0,
@@ -58,6 +59,16 @@ impl Resp {
         Self { has_multi_key_gets: true, ..self }
     }
 
+    /// Ends a pipeline with writes in `WAITAOF`. A replica reports its fsync when it is next asked, or after up to a second.
+    /// A client that `is_alone` therefore sends `WAIT` first, so that `WAITAOF` asks again.
+    pub fn with_fsyncs(self, is_alone: bool) -> Self {
+        let count = self.replicas.to_string();
+        let (mut commands, mut replies) = self.wait.clone().filter(|_| is_alone).unwrap_or_default();
+        commands += &command(&["WAITAOF", "1", &count, "0"]);
+        replies += &format!("*2\r\n:1\r\n:{count}\r\n");
+        Self { wait: Some((commands, replies)), ..self }
+    }
+
     fn encode(&mut self, operations: &[Operation], out: &mut Vec<u8>) {
         let sets_before = self.sets;
         let mut get_start = "*2\r\n$3\r\nGET\r\n";
@@ -67,17 +78,26 @@ impl Resp {
             out.extend_from_slice(b"\r\n$4\r\nMGET\r\n");
             get_start = "";
         }
-        for &Operation { kind, key, .. } in operations {
-            let start = if kind == Kind::Get { get_start } else { self.set_start };
+        for &Operation { kind, key, change, .. } in operations {
+            let start = match change {
+                _ if kind == Kind::Get => get_start,
+                Change::Set => self.set_start,
+                Change::FailedAdd | Change::Lock => "*6\r\n$3\r\nSET\r\n",
+                Change::Increment => "*2\r\n$4\r\nINCR\r\n",
+                Change::Unlock => "*2\r\n$3\r\nDEL\r\n",
+            };
             out.extend_from_slice(start.as_bytes());
             write_length(KEY_BYTES + self.contents.name_suffix(key).len(), out);
             self.contents.write_name(key, out);
             out.extend_from_slice(b"\r\n");
-            if kind == Kind::Put {
-                self.sets = self.sets.wrapping_add(1);
+            self.sets = self.sets.wrapping_add(u32::from(kind == Kind::Put));
+            if kind == Kind::Put && !matches!(change, Change::Increment | Change::Unlock) {
                 write_length(self.contents.value_bytes_of(key), out);
                 self.contents.write_value(key, self.sets, out);
                 out.extend_from_slice(self.set_end.as_bytes());
+                if change != Change::Set {
+                    out.extend_from_slice(b"$2\r\nNX\r\n");
+                }
             }
         }
         (self.replies_seen, self.replies_expected) = (0, operations.len());
@@ -98,16 +118,27 @@ impl Resp {
                 continue;
             }
             if let Some(operation) = operations.get_mut(self.replies_seen) {
-                let is_right = match (operation.kind, reply) {
-                    (Kind::Put, Reply::Simple(text)) => text == b"OK",
-                    (Kind::Get, Reply::Bulk(Some(value))) => self.contents.is_value(operation.key, value),
-                    (Kind::Get, Reply::Bulk(None)) => Contents::is_absent(operation.key),
+                let is_right = match (operation.kind, operation.change, reply) {
+                    (Kind::Put, Change::Set | Change::Lock, Reply::Simple(text)) => text == b"OK",
+                    (Kind::Put, Change::FailedAdd, Reply::Bulk(None)) => true,
+                    (Kind::Put, Change::Increment, Reply::Integer(_)) => true,
+                    (Kind::Put, Change::Unlock, Reply::Integer(count)) => count == b"1",
+                    (Kind::Get, _, Reply::Bulk(Some(value))) => self.contents.is_value(operation.key, value),
+                    (Kind::Get, _, Reply::Bulk(None)) => Contents::is_absent(operation.key),
                     _ => false,
                 };
                 operation.answer = Some(if is_right { Answer::Right } else { Answer::Wrong });
-            } else if self.wait.as_ref().is_none_or(|(_, count)| reply != Reply::Integer(count.as_bytes())) {
-                let text = self.unparsed[parsed..][..length].escape_ascii();
-                return Err(io::Error::other(format!("unexpected reply at the end of a pipeline: {text}")));
+            } else {
+                let (rest, expected) = (&self.unparsed[parsed..], self.wait.as_ref().map_or("", |it| &it.1));
+                if rest != expected.as_bytes() && expected.as_bytes().starts_with(rest) {
+                    break;
+                } else if rest != expected.as_bytes() {
+                    let text = rest.escape_ascii();
+                    return Err(io::Error::other(format!(
+                        "unexpected reply at the end of a pipeline: {text}"
+                    )));
+                }
+                parsed += rest.len() - length;
             }
             self.replies_seen += 1;
             parsed += length;
@@ -148,6 +179,11 @@ impl Transport for Resp {
     }
 }
 
+fn command(words: &[&str]) -> String {
+    let strings: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    format!("*{}\r\n{strings}", words.len())
+}
+
 /// Starts a bulk string.
 fn write_length(bytes: usize, out: &mut Vec<u8>) {
     out.push(b'$');
@@ -171,7 +207,7 @@ mod tests {
     fn each_value_of_an_mget_is_checked() {
         let contents = Contents::new(1, 100);
         let mut resp = Resp::connect(&[], &contents, 2).unwrap().with_multi_key_gets();
-        let mut operations = [7, 8].map(|key| Operation { kind: Kind::Get, key, answer: None });
+        let mut operations = [7, 8].map(|key| Operation::new(Kind::Get, key));
         let mut sent = Vec::new();
         resp.encode(&operations, &mut sent);
         let keys = [7, 8].map(|key| [b"$32\r\n", &contents.key(key)[..], b"\r\n"].concat());
@@ -186,7 +222,7 @@ mod tests {
     fn only_a_pipeline_with_writes_waits_for_replicas() {
         let contents = Contents::new(1, 100);
         let mut resp = Resp::connect(&[], &contents, 2).unwrap();
-        let mut operations = [Kind::Get, Kind::Put].map(|kind| Operation { kind, key: 7, answer: None });
+        let mut operations = [Kind::Get, Kind::Put].map(|kind| Operation::new(kind, 7));
         let (mut sent, mut expected) = (Vec::new(), Vec::new());
         resp.encode(&operations[..1], &mut sent);
         redis::write_request(&contents.key(7), None, &mut expected);

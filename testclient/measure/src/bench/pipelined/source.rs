@@ -86,7 +86,7 @@ impl Source {
             None => random.below(keys as usize) as u32,
         };
         let is_miss = 0 < self.miss_percent && kind == Kind::Get && random.below(100) < self.miss_percent;
-        Operation { kind, key: if is_miss { key | ABSENT } else { key }, answer: None }
+        Operation::new(kind, if is_miss { key | ABSENT } else { key })
     }
 }
 
