@@ -68,6 +68,8 @@ fn violet_side<'a>(runner: &'a Runner<'_>, method: Bulk, workload: Workload) -> 
         Bulk::Scan => {
             let cluster = filled(&home, 1 + REPLICAS)?;
             Box::new(move || {
+                // The closure must own the processes too.
+                let cluster = &cluster;
                 let servers = Vec::from_iter(cluster.servers.iter().map(ToString::to_string)).join(",");
                 let mut command = child::command(home.violet.with_file_name("violet-client"));
                 time_listing(command.args(["--servers", &servers, "scan"]), workload.keys)
@@ -150,7 +152,12 @@ fn time_listing(command: &mut Command, keys: u32) -> Result<Duration> {
     let output =
         command.output().with_context(|| format!("cannot run {}", command.get_program().display()))?;
     let (took, lines) = (started.elapsed(), output.stdout.iter().filter(|byte| **byte == b'\n').count());
-    ensure!(output.status.success() && keys as usize <= lines, "it listed {lines} of {keys} keys");
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success() && keys as usize <= lines,
+        "it listed {lines} of {keys} keys. {}",
+        error.trim()
+    );
     Ok(took)
 }
 

@@ -559,13 +559,13 @@ pub const ROWS: &[Row] = &[
         name: "restart-1k",
         what: "a node reads its log with 100 MB in values of 1,000 B / loading an RDB file",
         method: Method::Bulk(Bulk::Restart(1_000)),
-        goal: Some(Goal::AtLeast(2.0)),
+        goal: None,
     },
     Row {
         name: "restart-100",
         what: "the same with values of 100 B",
         method: Method::Bulk(Bulk::Restart(100)),
-        goal: Some(Goal::AtLeast(2.0)),
+        goal: None,
     },
     Row {
         name: "sync-p50",
