@@ -58,6 +58,22 @@ GROUPS = {
         "multi-get-n6": "Memcached get of 100 keys, 6 nodes",
         "routed-gets-n6": "Routed get of 64 keys, 6 nodes",
     },
+    "Items on 3 nodes, against Redis": {
+        "items-redis": "Batches of 64",
+        "failed-add": "A failed add",
+        "counter": "Increments",
+        "lock": "A lock's add and delete",
+        "durable-c1": "Fsynced, one client",
+        "durable-c64": "Fsynced, 64 clients",
+        "durable-d64": "Fsynced, batches of 64",
+    },
+    "Passes over all keys, against Redis": {
+        "cli-scan": "The command line's scan",
+        "join-1k": "A join, 1,000 B",
+        "join-100": "A join, 100 B",
+        "restart-1k": "A restart, 1,000 B",
+        "restart-100": "A restart, 100 B",
+    },
     "The memcached port, against Redis behind twemproxy": {
         "application-memcached proxied": "90% reads, 3 nodes",
         "memcached-sets-n3 proxied": "Sets, 3 nodes",
@@ -102,7 +118,7 @@ GROUPS = {
 #: Pixels: the picture's width, the plot's edges and top, and the height of a row.
 WIDTH, LEFT, RIGHT, TOP, STEP = 820, 350, 790, 84, 17
 #: The ends of the logarithmic axis, and its ticks.
-LOWEST, HIGHEST, TICKS = 0.3, 12, (0.5, 1, 2, 4, 8)
+LOWEST, HIGHEST, TICKS = 0.15, 12, (0.25, 0.5, 1, 2, 4, 8)
 #: Differences under a tenth are ties.
 TIE = (0.9, 1.1)
 AHEAD, TIED, BEHIND = "#6a3fb5", "#666", "#c25400"
