@@ -20,13 +20,8 @@ CHART = ROOT / "docs/ratios.svg"
 PEERS = ("redis", "valkey", "memcached", "etcd")
 #: This peer's ratios are rows of their own.
 PROXIED = "redis behind twemproxy"
-#: This row compares bytes per key.
-NOT_THROUGHPUT = ("memory",)
-#: The series of `make bench` that compare with each other, by the name of their row here.
-LOG_SERIES = {
-    "unbatched": ("violet raw", "redis TCP"),
-    "logged": ("violet raw, data on disk", "redis TCP, appendfsync everysec"),
-}
+#: These rows compare bytes per key, and latency.
+NOT_THROUGHPUT = ("memory", "unloaded")
 #: The chart's groups, each with the labels of its rows.
 GROUPS = {
     "Batches of 64, against Redis pipelines": {
@@ -101,10 +96,10 @@ GROUPS = {
     "Writes on one node, against Redis": {
         "sync-d16": "Fsynced, batches of 16",
         "sync-d1": "Fsynced, unbatched",
-        "logged 1000": "GSO bursts vs. pipelines, 1,000 B, with logs",
-        "logged 100": "GSO bursts vs. pipelines, 100 B, with logs",
-        "unbatched 100": "GSO bursts vs. pipelines, 100 B",
-        "unbatched 1000": "GSO bursts vs. pipelines, 1,000 B",
+        "log-1k": "GSO bursts vs. pipelines, 1,000 B, with logs",
+        "log-100": "GSO bursts vs. pipelines, 100 B, with logs",
+        "puts-100": "GSO bursts vs. pipelines, 100 B",
+        "puts-1k": "GSO bursts vs. pipelines, 1,000 B",
     },
     "Against memcached": {
         "java-4k": "Java, 32 threads, 3 nodes vs. 1",
@@ -129,8 +124,8 @@ class Ratio:
     """Violet's throughput divided by a peer's."""
 
     median: float
-    #: The lowest and highest round, if the record pairs the rounds.
-    span: tuple[float, float] | None
+    #: The lowest and highest round.
+    span: tuple[float, float]
 
 
 def goal_ratios(record: dict[str, Any]) -> Iterator[tuple[str, Ratio]]:
@@ -140,14 +135,6 @@ def goal_ratios(record: dict[str, Any]) -> Iterator[tuple[str, Ratio]]:
             if peer in (*PEERS, PROXIED) and row["name"] not in NOT_THROUGHPUT:
                 name = " ".join([row["name"], *record["settings"], *(["proxied"] if peer == PROXIED else [])])
                 yield name, Ratio(ratio["median"], (ratio["min"], ratio["max"]))
-
-
-def log_ratios(report: str) -> Iterator[tuple[str, Ratio]]:
-    """The quotients of the median rates in the `disk` tables of a report of `make bench`."""
-    for size, table in re.findall(r"^## disk, (\d+) B$(.*?)(?=^## |\Z)", report, re.MULTILINE | re.DOTALL):
-        rates = dict(re.findall(r"^\| (.+?) +\| +\d+ \| +(\d+) \|", table, re.MULTILINE))
-        for name, (violet, peer) in LOG_SERIES.items():
-            yield f"{name} {size}", Ratio(int(rates[violet]) / int(rates[peer]), None)
 
 
 def library_ratios(report: str) -> Iterator[tuple[str, Ratio]]:
@@ -161,12 +148,9 @@ def recorded() -> dict[str, Ratio]:
     """The lowest ratio of each row in the records."""
     found: list[tuple[str, Ratio]] = []
     for path in sorted(RECORDS.glob("bench-*.json.gz")):
-        record = json.loads(gzip.decompress(path.read_bytes()))
-        if "rows" in record:
-            found += goal_ratios(record)
+        found += goal_ratios(json.loads(gzip.decompress(path.read_bytes())))
     for path in sorted(RECORDS.glob("bench-*.md")):
-        report = path.read_text(encoding="utf-8")
-        found += [*log_ratios(report), *library_ratios(report)]
+        found += library_ratios(path.read_text(encoding="utf-8"))
     # Of equal keys, a dictionary keeps the last.
     return dict(sorted(found, key=lambda pair: -pair[1].median))
 
@@ -183,7 +167,7 @@ def text(x: int, y: int, content: str, attributes: str) -> str:
 
 def draw_row(y: int, label: str, ratio: Ratio) -> Iterator[str]:
     colour = BEHIND if ratio.median < TIE[0] else TIED if ratio.median <= TIE[1] else AHEAD
-    low, high = ratio.span or (ratio.median, ratio.median)
+    low, high = ratio.span
     yield text(28, y + 4, label, 'fill="#222"')
     yield text(LEFT - 8, y + 4, f"{ratio.median:.2f}", f'fill="{colour}" text-anchor="end" font-weight="bold"')
     yield f'<path d="M{LEFT} {y}H{RIGHT}" stroke="#e4e4e4"/>'

@@ -19,5 +19,5 @@ pub mod zone;
 
 pub use command::{Campaign, args, command, run, tell};
 pub use fetch::{command as fetch_command, run as run_fetch};
-pub use on_host::runs_script;
+pub use on_host::{LOAD_START_FILE, runs_script};
 pub use schedule::{command as schedule_command, run as run_schedule};

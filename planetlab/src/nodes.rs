@@ -6,6 +6,7 @@
 
 mod admission;
 mod describe;
+pub mod given;
 mod keeper;
 pub mod on_host;
 mod player;
@@ -15,7 +16,7 @@ pub mod scratch;
 use crate::campaign::runs_script;
 use crate::deploy::force;
 use crate::files::new_secret;
-use crate::inventory::{Host, Inventory, aligned, args, at_once, local_dir};
+use crate::inventory::{Host, Inventory, OWN_SETTINGS, aligned, args, at_once, local_dir};
 use crate::remote::{
     Fleet, HostError, Output, PerHost, SHORT_DEADLINE, locked, locked_if_possible, on_host_script, owner,
     print_failures,
@@ -23,22 +24,13 @@ use crate::remote::{
 use admission::Admission;
 use anyhow::{Context, Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use given::{Given, LOCKED_SETTINGS};
 use on_host::{StartRequest, Started, Status};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 
 pub use on_host::LogLine;
-
-/// Node settings that the testbed derives from the inventory, and that `--set` therefore rejects.
-const OWN_SETTINGS: [&str; 5] = ["listen", "advertise", "servers", "cluster-key-file", "site"];
-
-/// What `--locked` sets, as `violet print config --locked` does.
-const LOCKED_SETTINGS: [(&str, &str); 3] =
-    [("admin-commands", "key"), ("peer-encryption", "require"), ("verify-source", "on")];
-
-/// The file in the local directory that stores the options of the last start.
-const GIVEN_FILE: &str = "settings.json";
 
 /// Defines the `start` subcommand.
 #[must_use]
@@ -96,7 +88,7 @@ pub fn restart_command() -> Command {
         )
 }
 
-fn node_args() -> [Arg; 3] {
+fn node_args() -> [Arg; 4] {
     [
         Arg::new("locked")
             .long("locked")
@@ -110,8 +102,14 @@ fn node_args() -> [Arg; 3] {
             .value_name("name=value")
             .help(
                 "Set a node setting on every host, overriding the inventory; see 'violet serve --help'. \
-             Persists across restarts.",
+             Every later start and restart keeps it, until --unset.",
             )
+            .action(ArgAction::Append),
+        Arg::new("unset")
+            .long("unset")
+            .value_name("name,…")
+            .help("Remove settings of an earlier --set or --gossip.")
+            .value_delimiter(',')
             .action(ArgAction::Append),
         Arg::new("gossip")
             .long("gossip")
@@ -135,6 +133,7 @@ pub fn start(matches: &ArgMatches) -> Result<ExitCode> {
     // Settings are saved only if a node started with them. Invalid ones would break the next start too.
     if failed < results.len() {
         plan.given.keep(&local_dir(matches))?;
+        plan.announce();
     }
     println!("{} nodes started, {failed} failed; servers: {}", results.len() - failed, list.display());
     Ok(ExitCode::from(u8::from(!print_failures(&results))))
@@ -170,6 +169,7 @@ pub fn restart(matches: &ArgMatches) -> Result<ExitCode> {
     let failed = results.iter().filter(|(_, result)| result.is_err()).count();
     if failed < results.len() {
         plan.given.keep(&local_dir(matches))?;
+        plan.announce();
     }
     println!("{} nodes restarted, {failed} failed", results.len() - failed);
     Ok(ExitCode::from(u8::from(!print_failures(&results))))
@@ -298,6 +298,13 @@ impl Plan {
         Ok(Self { admission: Admission::gather(fleet, matches, &self.settings)?, ..self })
     }
 
+    /// Prints the settings with which nodes have started.
+    fn announce(&self) {
+        let given = self.settings.iter().filter(|(_, value)| !value.is_empty());
+        let given: String = given.map(|(name, value)| format!("{name}={value}, ")).collect();
+        println!("settings: {given}{}defaults", if given.is_empty() { "" } else { "otherwise " });
+    }
+
     /// The server list without sites, which any client can read.
     fn addresses(&self) -> String {
         let addresses = self.servers.lines().filter_map(|line| line.split(' ').next());
@@ -338,60 +345,6 @@ fn member(host: &Host) -> Option<String> {
         Some(site) => format!("{address} {site}"),
         None => address.to_string(),
     })
-}
-
-/// The values of `--set`, `--gossip` and `--locked`. They are saved so that a restarted node matches the others.
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Given {
-    settings: BTreeMap<String, String>,
-    #[serde(default)]
-    locked: bool,
-}
-
-impl Given {
-    /// Reads the options. A restart, or a start with `--only`, keeps a saved `--locked`, and reuses the saved settings
-    /// if none are given.
-    fn of(matches: &ArgMatches, action: Action) -> Result<Self> {
-        let mut given = Self { locked: matches.get_flag("locked"), ..Self::default() };
-        for text in matches.get_many::<String>("set").into_iter().flatten() {
-            let (name, value) = text
-                .split_once('=')
-                .filter(|(name, _)| !name.is_empty())
-                .with_context(|| format!("--set: '{text}' is not allowed; allowed: name=value"))?;
-            if OWN_SETTINGS.contains(&name) {
-                bail!("--set {name}: cannot be set here; the testbed derives it from the inventory");
-            }
-            given.settings.insert(name.into(), value.into());
-        }
-        if let Some(gossip) = matches.get_one::<String>("gossip") {
-            given.settings.insert("gossip".into(), gossip.clone());
-        }
-        if action == Action::Restart || matches.contains_id("only") {
-            let saved = Self::read(&local_dir(matches).join(GIVEN_FILE))?;
-            if given.settings.is_empty() {
-                given.settings = saved.settings;
-                // A new `--locked` overrides an earlier `--set`.
-                let is_replaced = |name: &str| LOCKED_SETTINGS.iter().any(|(locked, _)| *locked == name);
-                given.settings.retain(|name, _| !(given.locked && is_replaced(name)));
-            }
-            // Changing another setting must not undo `--locked`.
-            given.locked |= saved.locked;
-        }
-        Ok(given)
-    }
-
-    /// Saves the options for later starts.
-    fn keep(&self, dir: &Path) -> Result<()> {
-        keeper::write_private(&dir.join(GIVEN_FILE), &serde_json::to_vec(self)?)
-    }
-
-    fn read(path: &Path) -> Result<Self> {
-        match std::fs::read(path) {
-            Ok(text) => Ok(serde_json::from_slice(&text).with_context(|| path.display().to_string())?),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error).context(path.display().to_string()),
-        }
-    }
 }
 
 /// The cluster's key: made on the first start and kept.
@@ -496,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn locked_persists_until_a_full_start_without_it() {
+    fn settings_persist_until_they_are_unset_and_locked_until_a_full_start_without_it() {
         let dir = tempfile::tempdir().unwrap();
         let inventory = dir.path().join("inventory.toml");
         let text = "[node.settings]\nadmin-commands = 'open'\nallow-clients = ['127.0.0.1', '::1']\n\
@@ -513,7 +466,8 @@ mod tests {
         assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 require on");
         assert_eq!(check(restart_command(), &["--set", "replicas=2"]), "key 127.0.0.1,::1 require 2 on");
         assert_eq!(check(start_command(), &["--only", "a"]), "key 127.0.0.1,::1 require 2 on");
-        assert_eq!(check(start_command(), &[]), "open 127.0.0.1,::1");
+        assert_eq!(check(restart_command(), &["--set", "workers=7"]), "key 127.0.0.1,::1 require 2 on 7");
+        assert_eq!(check(start_command(), &["--unset", "replicas,admin"]), "open 127.0.0.1,::1 7");
     }
 
     #[test]

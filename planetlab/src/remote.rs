@@ -20,10 +20,12 @@ pub mod interrupt;
 mod lock;
 mod login;
 mod process;
+mod retry;
 
 use crate::inventory::Host;
 use anyhow::{Context, Result, bail};
 use login::Progress;
+use retry::Master;
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -106,8 +108,10 @@ impl Fleet {
         stdin: &[u8],
         deadline: Duration,
     ) -> Result<Output, HostError> {
-        let ended = process::run(self.command(host, script), login::input(stdin), deadline)?;
-        outcome(ended.status, Output { stdout: ended.stdout, stderr: ended.stderr })
+        retry::logins(deadline, |master, left| {
+            let ended = process::run(self.command(host, master, script), login::input(stdin), left)?;
+            outcome(ended.status, Output { stdout: ended.stdout, stderr: ended.stderr })
+        })
     }
 
     /// Runs a subcommand of the deployed `violet-testbed on-host` that takes no input and prints JSON.
@@ -148,11 +152,11 @@ impl Fleet {
     }
 
     /// The `ssh` command that runs a script on a host. Its streams are framed as [`login`] describes.
-    fn command(&self, host: &Host, script: &str) -> Command {
+    fn command(&self, host: &Host, master: Master, script: &str) -> Command {
         let mut reached = self.reached.lock().expect("no thread panics while it holds the lock");
         reached.entry(host.name.clone()).or_insert_with(|| host.clone());
         drop(reached);
-        let mut command = self.ssh(host);
+        let mut command = self.ssh(host, master);
         command.arg("--").arg(&host.host).arg(login::command(script));
         if interrupt::is_deferred() {
             // Ctrl-C must not reach ssh: the cleanup has to know what the script has started.
@@ -162,7 +166,7 @@ impl Fleet {
     }
 
     /// `ssh` with all options of a host.
-    fn ssh(&self, host: &Host) -> Command {
+    fn ssh(&self, host: &Host, master: Master) -> Command {
         let mut command = Command::new("ssh");
         // Errors are classified by ssh's messages, so those must not be localized.
         command.env("LC_ALL", "C").args(["-T", "-x", "-a"]);
@@ -173,6 +177,12 @@ impl Fleet {
         // configuration.
         option("BatchMode=yes".into());
         option("ControlMaster=auto".into());
+        // A user's configuration has these for interactive logins, and either can make a command fail.
+        option("RemoteCommand=none".into());
+        option("ClearAllForwardings=yes".into());
+        if master == Master::None {
+            option("ControlPath=none".into());
+        }
         for text in &host.ssh_options {
             option(text.clone());
         }
@@ -203,7 +213,7 @@ impl Fleet {
         let hosts: Vec<&Host> = reached.values().collect();
         self.on_all(&hosts, hosts.len(), |host| {
             if self.sockets.path().join(socket_name(&host.name)).exists() {
-                let mut command = self.ssh(host);
+                let mut command = self.ssh(host, Master::Shared);
                 command.args(["-O", "exit"]).arg("--").arg(&host.host);
                 // A master that fails to exit loses its socket with the directory, and exits at its idle timeout.
                 process::run(command, Vec::new(), MASTER_END_MAX)?;
@@ -235,9 +245,10 @@ fn outcome(status: Option<i32>, mut output: Output) -> Result<Output, HostError>
     match (login::unframe(&mut output), status) {
         (Progress::Exited(0), _) => Ok(output),
         (Progress::Exited(status), _) => Err(failure(Some(status), &output)),
-        (Progress::Started, _) | (Progress::NotStarted, None | Some(error::SSH_FAILED_STATUS)) => {
-            Err(failure(status, &output))
+        (Progress::NotStarted, Some(error::SSH_FAILED_STATUS)) => {
+            Err(HostError::before_login(&output).unwrap_or_else(|| failure(status, &output)))
         }
+        (Progress::Started, _) | (Progress::NotStarted, None) => Err(failure(status, &output)),
         (Progress::NotStarted, Some(_)) => Err(HostError::Login(error::last_output_line(&output))),
     }
 }
@@ -310,7 +321,12 @@ mod tests {
         ] {
             let host = Host { identity: Some(identity.into()), ..Host::new("a", "a.example.org") };
             // With -G it only prints its settings.
-            let output = Fleet::new().unwrap().ssh(&host).args(["-G", "a.example.org"]).output().unwrap();
+            let output = Fleet::new()
+                .unwrap()
+                .ssh(&host, Master::Shared)
+                .args(["-G", "a.example.org"])
+                .output()
+                .unwrap();
             let settings = String::from_utf8(output.stdout).unwrap();
             let known = settings.lines().find_map(|line| line.strip_prefix("identityfile "));
             assert_eq!(known, Some(file));

@@ -19,8 +19,10 @@ mod runs;
 mod sweeps;
 mod tables;
 mod traffic;
+mod variants;
 
-pub use command::{command, run};
+pub use command::{command, of_sweep, run};
+pub use variants::REPEATS_MIN;
 
 use violet_results::verdict::Verdict;
 use violet_results::words;
@@ -46,7 +48,7 @@ pub struct Report {
     pub about: String,
     /// What stands out, in sentences.
     pub findings: Vec<String>,
-    /// The loads, sweeps, runs and latencies, and then the hosts.
+    /// The comparisons, loads, sweeps, runs and latencies, and then the hosts.
     pub results: Vec<Charted>,
     /// How the figures were measured.
     pub method: Vec<method::Entry>,
@@ -98,7 +100,12 @@ impl Report {
         let mut hosts: Vec<Table> = latest.map(tables::round_trips).into_iter().collect();
         hosts.extend(tables::of_nodes(latest, results));
         let loads = loads::tables(results);
-        let findings = hosts.iter().chain(&loads).map(|table| table.finding.clone());
+        let (comparisons, conclusions): (Vec<Charted>, Vec<Vec<String>>) =
+            variants::sections(results).into_iter().unzip();
+        let findings = conclusions
+            .into_iter()
+            .flatten()
+            .chain(hosts.iter().chain(&loads).map(|table| table.finding.clone()));
         let findings = findings.filter(|finding| !finding.is_empty() && !finding.starts_with('*')).collect();
         let (verdict, faults) = outcome::of(sources, faults);
         let traffic = journal.into_iter().flat_map(traffic::tables);
@@ -111,9 +118,9 @@ impl Report {
             about: about(probes, runs, results),
             findings,
             faults,
-            results: loads
+            results: comparisons
                 .into_iter()
-                .map(Charted::from)
+                .chain(loads.into_iter().map(Charted::from))
                 .chain(charted)
                 .chain(rest.map(Charted::from))
                 .collect(),
@@ -178,7 +185,7 @@ pub mod tests {
         );
         let titles: Vec<&str> = report.results.iter().map(|it| it.table.title.as_str()).collect();
         let expected = [
-            "Loads of grid",
+            "Loads of the plan grid",
             "Run of grid from fra (eu)",
             "RTT between hosts, in milliseconds",
             "Nodes",

@@ -41,6 +41,9 @@ pub struct Setup {
     /// The entries of a run's timeline that were not applied or not undone, each with the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub timeline_failures: Vec<String>,
+    /// The run's timeline, until its faults are known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub open_timeline: Vec<String>,
     /// By how many seconds each load host's clock was ahead of the one that timed the faults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub clocks_ahead: BTreeMap<String, f64>,

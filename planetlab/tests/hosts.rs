@@ -392,6 +392,8 @@ fn restarting(world: &World) {
     cut_off.args(["on-host", "restart"]).arg(world.at("hosts/good1")).stdin(Stdio::null());
     let said = String::from_utf8(cut_off.output().unwrap().stderr).unwrap();
     has(&said, &["incomplete request, so nothing was done"]);
+    // Nor does an invalid setting.
+    has(&world.run(&["restart", "--set", "workers=many"]).1, &["'many'", "the node was left as it was"]);
     assert_eq!(pids(), before);
     // From here on the nodes refuse every client without the cluster key, the hosts included.
     let said = world.good(&[
@@ -482,7 +484,27 @@ fn playing_a_timeline(world: &World) {
     let statuses = world.statuses();
     assert_ne!(Status::of(statuses[1]["pid"].as_i64().unwrap() as i32).unwrap().state, 'T');
     assert_eq!(statuses[2]["state"], "died");
+    // The timeline of a killed command ends with its own run, and with its node.
+    let (dir, log) = (world.at("hosts/good1"), world.at("hosts/good1/node/timeline.log"));
+    let begin = || {
+        let mut player = Command::new(TESTBED)
+            .args(["on-host", "timeline-begin"])
+            .arg(&dir)
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let part = serde_json::json!({ "run": "left", "entries": [[0, 9e9, "Crash"]], "deadline": 9e9 });
+        serde_json::to_writer(player.stdin.take().unwrap(), &part).unwrap();
+        assert!(player.wait().unwrap().success());
+    };
+    begin();
+    world.good(&["fetch", "--end", "other"]);
+    assert!(log.exists());
+    world.good(&["fetch", "--end", "left"]);
+    assert!(!log.exists());
+    begin();
     world.good(&["stop"]);
+    assert!(!log.exists());
 }
 
 /// A sweep from all hosts at once, which is interrupted in its second size.

@@ -47,6 +47,8 @@ pub struct HybridClock {
     system_median: AtomicI64,
     /// The offset of the median system clock, taking the faster of two middle clocks.
     upper_system_median: AtomicI64,
+    /// The median system clock without the links' one-way delays. Only [`Self::health`] uses it.
+    undelayed_system_median: AtomicI64,
     /// Whether most members' system clocks are known.
     is_median_known: AtomicBool,
     /// A leaf lock.
@@ -211,6 +213,13 @@ impl HybridClock {
         self.is_median_known.store(is_known, Ordering::Relaxed);
     }
 
+    /// Records the same offsets, each corrected for its link's one-way delay.
+    pub fn note_undelayed_offsets(&self, mut offsets: Vec<i64>) {
+        offsets.push(self.system_step().nanos);
+        offsets.compact_sort();
+        self.undelayed_system_median.store(offsets[(offsets.len() - 1) / 2], Ordering::Relaxed);
+    }
+
     /// The time from which a TTL counts: the median system clock. Cluster time may be far from it.
     #[inline]
     #[must_use]
@@ -272,7 +281,7 @@ impl HybridClock {
         let median_ms = self.median.load(Ordering::Relaxed) / 1_000_000;
         let step = self.system_step().nanos;
         ClockHealth {
-            offset_ms: step.saturating_sub(self.system_median.load(Ordering::Relaxed)) / 1_000_000,
+            offset_ms: step.saturating_sub(self.undelayed_system_median.load(Ordering::Relaxed)) / 1_000_000,
             is_within_limit: self.excess_ms(step).is_none(),
             cluster_ahead_ms: self.offset.load(Ordering::Relaxed) / 1_000_000 - median_ms,
         }

@@ -65,6 +65,8 @@ pub struct Options {
     pub data: Option<PathBuf>,
     /// Resolves the symbols of profiles. Without it their frames have no names.
     pub symbolizer: Option<profile::Symbolizer>,
+    /// The metrics that list the node's settings.
+    pub settings: String,
 }
 
 impl Options {
@@ -76,7 +78,13 @@ impl Options {
         let requires_certificate = config.admin_tls != TlsMode::Off && config.tls_client_ca_file.is_some();
         let tls = Tls { mode: config.admin_tls, requires_certificate, credentials: Arc::clone(credentials) };
         let symbolizer = Some(profile::Symbolizer { memory_bytes: config.memory_mib << 20 });
-        Self { tokens: Tokens { admin, metrics }, tls, data: config.data.clone(), symbolizer }
+        Self {
+            tokens: Tokens { admin, metrics },
+            tls,
+            data: config.data.clone(),
+            symbolizer,
+            settings: prometheus::settings(config),
+        }
     }
 
     /// Checks that the admin address, if there is one, is loopback or protected by a token.

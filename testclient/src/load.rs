@@ -113,6 +113,10 @@ pub struct LoadArguments {
     /// Timeouts in milliseconds, one per attempt.
     #[arg(long, value_delimiter = ',', value_name = "MS,…", default_value = "100,200,400,800")]
     pub waits_ms: Vec<u64>,
+    /// Retries at another server and avoids a silent one, as the client libraries do. Without it, every retry
+    /// goes to the same server, as with the course's clients.
+    #[arg(long)]
+    pub failover: bool,
     /// Number of times a closed-loop client retries after an "overloaded" reply, each after the delay that
     /// the server requests.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
@@ -245,6 +249,7 @@ fn plans(arguments: &LoadArguments) -> Plans {
         route: arguments.route,
         ids: arguments.ids,
         waits_ms: arguments.waits_ms.clone(),
+        failover: arguments.failover,
         in_flight_max: arguments.in_flight_max,
         overload_restarts: arguments.overload_restarts,
         batch: arguments.batch,
@@ -253,6 +258,7 @@ fn plans(arguments: &LoadArguments) -> Plans {
         route: arguments.route,
         ids: arguments.ids,
         waits_ms: arguments.waits_ms.clone(),
+        failover: arguments.failover,
         ..PhasePlan::fill(arguments.fill_clients.max(arguments.threads))
     };
     let main = match arguments.search {
@@ -299,7 +305,8 @@ fn begin_result(arguments: &LoadArguments, servers: &[SocketAddr], seed: u64, fo
         ("batch".to_owned(), arguments.batch.to_string()),
         ("threads".to_owned(), arguments.threads.to_string()),
     ]);
-    // `compare` rejects results whose settings differ, and older results lack this one.
+    // `compare` rejects results whose settings differ, and older results lack these two.
+    settings.extend(arguments.failover.then(|| ("failover".to_owned(), "true".to_owned())));
     if arguments.ids != IdKind::Course {
         settings.insert("ids".to_owned(), arguments.ids.name().to_owned());
     }
@@ -337,6 +344,8 @@ impl Run {
             self.phase(&PhasePlan {
                 name: "read-all".to_owned(),
                 work: Work::ReadAll,
+                waits_ms: arguments.waits_ms.clone(),
+                failover: arguments.failover,
                 ..PhasePlan::fill(arguments.fill_clients.max(arguments.threads))
             })?;
         }
@@ -447,6 +456,9 @@ impl Run {
             still_there(left).iter().for_each(|text| self.progress.line(text));
         }
         done.and(written)?;
+        if let Some(how) = violet_results::reports::digest::failover(&self.result.phases) {
+            self.progress.line(&format!("Failover was {how}."));
+        }
         self.progress.line(&Verdict::without_figures(&self.result).to_string());
         Ok(self.result.has_passed())
     }

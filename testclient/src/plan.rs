@@ -138,8 +138,10 @@ fn find(name: &str) -> Result<(String, String)> {
 
 fn changes(arguments: &RunPlanArguments) -> Result<Vec<Change>> {
     let given = arguments.changes.iter().map(|text| Change::parse(text));
-    let nodes = arguments.nodes.map(|nodes| Change { name: "nodes".to_owned(), value: nodes.to_string() });
-    given.chain(nodes.map(Ok)).collect()
+    let nodes = arguments.nodes.map(|nodes| Change::parse(&format!("nodes={nodes}")));
+    let failover =
+        arguments.failover.then(|| Ok(Change { is_default: true, ..Change::parse("failover=true")? }));
+    given.chain(nodes).chain(failover).collect()
 }
 
 /// The thresholds of the plan and of the command line. `whole` also has the skipped steps.
@@ -206,6 +208,12 @@ fn perform(arguments: &RunPlanArguments, plan: &Plan, thresholds: &[Threshold]) 
         plan.name,
         figures::several(plan.steps.len() as u64, "step", "steps")
     ));
+    if !asked.is_empty() && (plan.cluster.data || !plan.cluster.settings.is_empty()) {
+        let data = plan.cluster.data.then(|| "data".to_owned());
+        let unused: Vec<String> = plan.cluster.settings.iter().cloned().chain(data).collect();
+        let unused = unused.join(" ");
+        course.progress.line(&format!("[cluster] is not applied to servers that already run: {unused}"));
+    }
     course.run(refused.or_else(|| wiping.refusal()).as_deref());
     if wiping == Wiping::FoundEmpty {
         let everyone: Vec<usize> = (0..asked.len()).collect();
@@ -300,7 +308,11 @@ fn first_result(
     machines: Vec<Machine>,
 ) -> RunResult {
     let seed = arguments.seed.or(plan.seed).unwrap_or_else(Random::fresh_seed);
-    RunResult { settings: settings_of(plan), machines, ..recording::begin(&plan.name, seed, servers) }
+    RunResult {
+        settings: settings_of(plan, !servers.is_empty()),
+        machines,
+        ..recording::begin(&plan.name, seed, servers)
+    }
 }
 
 /// A SHA-256 prefix that identifies the build of a binary.
@@ -310,14 +322,23 @@ fn fingerprint(binary: &Path) -> Result<String> {
     Ok(format!("sha256 {}", digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>()))
 }
 
-/// The settings to record in the result: the cluster's, and each step's parameters and non-default load settings.
-fn settings_of(plan: &Plan) -> BTreeMap<String, String> {
-    let usual = serde_json::to_value(Settings::default()).unwrap_or_default();
+/// The plan's `[cluster]` table as settings of a result.
+fn cluster_settings(plan: &Plan) -> BTreeMap<String, String> {
     let mut all = BTreeMap::from([
         ("cluster.nodes".to_owned(), plan.cluster.nodes.to_string()),
         ("cluster.settings".to_owned(), plan.cluster.settings.join(" ")),
     ]);
     all.extend(plan.cluster.data.then(|| ("cluster.data".to_owned(), "true".to_owned())));
+    all
+}
+
+/// The settings to record in the result: each step's parameters and non-default load settings, and the cluster's if the run
+/// starts one.
+fn settings_of(plan: &Plan, has_given_servers: bool) -> BTreeMap<String, String> {
+    let usual = serde_json::to_value(Settings::default()).unwrap_or_default();
+    let starts_clusters = plan.steps.iter().all(|step| matches!(step.kind, Kind::Scaling(_)));
+    let mut all =
+        if has_given_servers && !starts_clusters { BTreeMap::new() } else { cluster_settings(plan) };
     for (index, step) in plan.steps.iter().enumerate() {
         let namesakes = plan.steps[..index].iter().filter(|other| other.name == step.name).count();
         let name =
@@ -338,6 +359,7 @@ fn settings_of(plan: &Plan) -> BTreeMap<String, String> {
 
 /// Checks the thresholds, prints the summary and writes the reports. Returns whether the run passed.
 fn finish(arguments: &RunPlanArguments, result: &mut RunResult, thresholds: &[Threshold]) -> Result<bool> {
+    result.mark_faults();
     let found = thresholds::check_all(thresholds, result);
     result.checks.extend(found);
     let failed: Vec<&violet_results::result::Check> =
@@ -368,7 +390,12 @@ mod tests {
     fn two_drills_that_differ_have_other_settings() {
         let plan = "name = \"a\"\n[[step]]\ndo = \"faults\"\nfault = \"kill\"\n\
                     [[step]]\ndo = \"faults\"\nfault = \"suspend\"\nkeys = 7\n";
-        let settings = settings_of(&file::parse("x", plan, &[]).unwrap());
+        let plan = file::parse("x", plan, &[]).unwrap();
+        let settings = settings_of(&plan, true);
+        assert!(
+            settings_of(&plan, false).contains_key("cluster.settings")
+                && !settings.contains_key("cluster.settings")
+        );
         let said = |name: &str| settings.get(name).map(String::as_str);
         assert_eq!((said("faults.fault"), said("faults (2).fault")), (Some("kill"), Some("suspend")));
         assert_eq!((said("faults.seconds-down"), said("faults (2).keys")), (Some("10.0"), Some("7")));

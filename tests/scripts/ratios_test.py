@@ -21,8 +21,8 @@ class Ratios(unittest.TestCase):
 
     def test_no_ratio_can_be_left_out(self):
         with self.assertRaisesRegex(ValueError, "new-row"):
-            ratios.draw({**ratios.recorded(), "new-row": ratios.Ratio(0.5, None)})
+            ratios.draw({**ratios.recorded(), "new-row": ratios.Ratio(0.5, (0.4, 0.6))})
 
     def test_no_ratio_can_leave_the_axis(self):
         with self.assertRaisesRegex(ValueError, "off the axis"):
-            ratios.draw({**ratios.recorded(), "n1-d64": ratios.Ratio(0.01, None)})
+            ratios.draw({**ratios.recorded(), "n1-d64": ratios.Ratio(0.01, (0.01, 0.01))})

@@ -206,7 +206,7 @@ fn a_scan_follows_its_cursor_past_empty_pages() {
 fn a_scan_prints_each_page_before_the_next_and_ends_on_a_closed_pipe() {
     let server = Server::open();
     let mut child = Command::new(env!("CARGO_BIN_EXE_violet-client"))
-        .args(["--servers", &server.address().to_string(), "--timeout-ms", "60000", "scan", "p"])
+        .args(["--servers", &server.address().to_string(), "--timeout-ms", "3600000", "scan", "p"])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();

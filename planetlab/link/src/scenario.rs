@@ -26,6 +26,7 @@ use crate::sites::{self, Site};
 use crate::units;
 use serde::Deserialize;
 use std::time::Duration;
+use violet_cli_support::text::syntax_error;
 
 /// The maximum number of nodes in a scenario.
 pub const NODES_MAX: u32 = 200;
@@ -187,7 +188,7 @@ impl Scenario {
             let line = error.span().map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1);
             let place = line.map_or_else(String::new, |line| format!("line {line}: "));
             let message =
-                lookalike_message(text, &error).unwrap_or_else(|| error.message().replace('\n', "; "));
+                syntax_error(text, error.span().map_or(text.len(), |span| span.start), error.message());
             invalid!("{place}{message}")
         })
     }
@@ -322,18 +323,6 @@ fn entry(end: Endpoint, site: Option<&Site>) -> Entry {
     Entry { end, site: text(|site| &site.id), area: text(|site| &site.area) }
 }
 
-/// Characters that text copied from a web page has in place of spaces and quotes.
-const LOOKALIKES: [char; 5] = ['\u{a0}', '\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}'];
-
-/// The message for `error`, if `text` is not valid TOML and the error's line has a lookalike of a space or quote.
-/// The parser reports those as a missing quote. Inventories and test plans share this message.
-#[must_use]
-pub fn lookalike_message(text: &str, error: &toml::de::Error) -> Option<String> {
-    let line = text.lines().nth(text.get(..error.span()?.start)?.matches('\n').count())?;
-    let is_cause = line.split('#').next()?.contains(LOOKALIKES) && text.parse::<toml::Table>().is_err();
-    is_cause.then(|| format!("'{line}': has a non-breaking space or typographic quote; retype it in ASCII"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -420,8 +409,11 @@ mod tests {
         assert!(london.starts_with("clients: unknown site 'london'; allowed: "), "{london}");
         assert!(error("nodes = 3\npreset = \"moon\"").starts_with("unknown preset 'moon'"));
         for line in ["nodes\u{a0}= 3", "nodes =\u{a0}3", "\u{a0}", "preset = \u{201c}us\u{201d}"] {
-            let advice = "has a non-breaking space or typographic quote; retype it in ASCII";
-            assert_eq!(error(&format!("seed = 1\n{line}\n")), format!("line 2: '{line}': {advice}"));
+            let said = error(&format!("seed = 1\n{line}\n"));
+            assert!(
+                said.starts_with("line 2: ") && said.contains("the line has the non-ASCII character"),
+                "{said}"
+            );
         }
         assert!(error("abuot = \"a\u{a0}b\"").starts_with("line 1: unknown field"));
         assert!(!error("nodes = \"\n").contains('\n'));

@@ -10,22 +10,25 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use violet_base::config::Setting;
 use violet_cli_support::text;
 
-use super::on_host::{self, Order, RunOutput};
+use super::on_host::{self, LOAD_START_FILE, Order, RunOutput};
 use super::record::{Ending, From, LAYOUT, Run, Server};
 use super::timeline::{self, Timeline};
 use super::{agents, planned_ends, run_memory, zone};
 use crate::inventory::{self, Host, Inventory};
-use crate::remote::{Fleet, HostError, interrupt, print_failures};
+use crate::remote::{Fleet, HostError, SHORT_DEADLINE, interrupt, print_failures, quoted};
 use crate::report::overview;
 use crate::setup::{Setup, Subject};
 use crate::{files, memory, when};
 
 /// The size limit of a plan file.
 const PLAN_BYTES_MAX: usize = 1 << 20;
-const TIMELINE_ABANDONED: &str = "the command that played it has not finished, so the report may lack faults, and a pause \
-    or a link change may still be in force";
+const NODE_SETTINGS_HINT: &str =
+    "change a node setting with 'restart --set', or compare its values with 'sweep --vary'";
+/// The names that both a plan and a node have a setting of.
+const PLAN_AND_NODE_SETTINGS: [&str; 1] = ["format"];
 /// Where `deploy` puts the test client.
 const PROGRAM_DEFAULT: &str = "current/violet-testclient";
 
@@ -101,6 +104,7 @@ pub struct Campaign {
     limit: Duration,
     at_once: usize,
     sweep: Option<u64>,
+    variant: Option<String>,
     /// Set if the hosts generate load together.
     agent_port: Option<u16>,
     timeline: Option<Timeline>,
@@ -115,19 +119,24 @@ impl Campaign {
         let inventory = Inventory::from_matches(matches)?;
         let plan = matches.get_one::<String>("plan").expect("it is required");
         let words = matches.get_many::<String>("set").into_iter().flatten();
-        let servers = servers(&inventory)?;
+        let (servers, plan_text) = (servers(&inventory)?, plan_text(plan)?);
+        words.clone().try_for_each(|change| check_change(change))?;
+        if plan_text.as_deref().is_some_and(has_cluster_settings) {
+            eprintln!("warning: {plan}: the testbed does not apply [cluster]; {NODE_SETTINGS_HINT}");
+        }
         Ok(Self {
             from: from(&inventory, matches)?,
             is_whole: servers.len() == inventory.hosts.len(),
             servers,
             directory: inventory::local_dir(matches),
             plan: plan_name(plan)?,
-            plan_text: plan_text(plan)?,
+            plan_text,
             words: words.flat_map(|change| ["--set".to_owned(), change.clone()]).collect(),
             program: matches.get_one::<String>("program").expect("it has a default").clone(),
             limit: Duration::from_secs(*matches.get_one::<u64>("limit").expect("it has a default")),
             at_once: inventory::at_once(matches),
             sweep: None,
+            variant: None,
             agent_port: matches.get_one("agent-port").copied().filter(|_| matches.get_flag("together")),
             inventory,
             timeline: None,
@@ -139,7 +148,7 @@ impl Campaign {
     /// # Errors
     /// An entry is invalid, or cannot work on these hosts.
     pub fn with_timeline(self, matches: &ArgMatches) -> Result<Self> {
-        let timeline = Timeline::from_matches(matches, &self.inventory, self.limit)?;
+        let timeline = Timeline::from_matches(matches, &self.targets(), self.limit)?;
         if let Some(timeline) = &timeline {
             if self.agent_port.is_none() && 1 < self.from.len() {
                 timeline.check_repeatable()?;
@@ -147,6 +156,37 @@ impl Campaign {
             interrupt::defer();
         }
         Ok(Self { timeline, ..self })
+    }
+
+    /// The inventory of the nodes under test. In a sweep, those are the first hosts.
+    pub fn targets(&self) -> Inventory {
+        let count = if self.sweep.is_some() { self.servers.len() } else { self.inventory.hosts.len() };
+        Inventory { hosts: self.inventory.hosts[..count].to_vec(), ..self.inventory.clone() }
+    }
+
+    /// A copy whose runs record that their nodes have this `name=value`, if any.
+    pub fn with_variant(&self, variant: Option<String>) -> Self {
+        Self { variant, ..self.clone() }
+    }
+
+    /// Has the first load host's test client check the plan and `--set`, without sending load.
+    ///
+    /// # Errors
+    /// The test client's message.
+    pub fn check_plan(&self, fleet: &Fleet) -> Result<()> {
+        let host = &self.inventory.hosts[self.from[0]];
+        let plan = if self.plan_text.is_some() { "/dev/stdin" } else { &self.plan };
+        let program = Path::new(".").join(&self.program).display().to_string();
+        let words =
+            [&program, "run", plan, "--dry-run"].into_iter().chain(self.words.iter().map(String::as_str));
+        let script =
+            format!("cd {} && cat | {}", quoted(&host.dir), words.map(quoted).collect::<Vec<_>>().join(" "));
+        match fleet.run(host, &script, self.plan_text.as_deref().unwrap_or_default(), SHORT_DEADLINE) {
+            Err(HostError::Failed { status: Some(2), last_line }) => {
+                bail!("{}", last_line.replace("/dev/stdin", &format!("plan {}", self.plan)))
+            }
+            checked => checked.map(drop).with_context(|| host.name.clone()),
+        }
     }
 
     /// A copy for one step of the sweep that began at `started`. It targets the first `hosts` nodes, and uses
@@ -175,6 +215,12 @@ impl Campaign {
         let mut setup = Setup::gather(fleet, &self.inventory, self.at_once);
         setup.save(&self.directory, Subject::Run(&run.id))?;
         let mut in_progress = self.in_progress(fleet);
+        if in_progress.is_none() {
+            // A run whose command was killed may have left its timeline. A host that fails here is reported as lost.
+            fleet.on_all(&setup.reached(&self.inventory), self.at_once, |host| {
+                timeline::halt_player(fleet, host, None)
+            });
+        }
         for (turn, host) in turns.iter().enumerate() {
             run.from[turn].ending = match (&in_progress, self.agent_port) {
                 (Some(other), _) => Ending::not_started(other),
@@ -257,10 +303,9 @@ impl Campaign {
                 Ok(director) => director,
                 Err(error) => return Ok(Ending::not_started(format!("--timeline: {error:#}"))),
             };
-        if director.is_some() {
+        if let Some(timeline) = &self.timeline {
             // `fetch` finds this if the process is killed. Otherwise the end of the run replaces it.
-            let mut unfinished = setup.clone();
-            unfinished.timeline_failures.push(TIMELINE_ABANDONED.to_owned());
+            let unfinished = Setup { open_timeline: timeline.lines(), ..setup.clone() };
             unfinished.save(&self.directory, Subject::Run(&order.id))?;
         }
         match on_host::start(fleet, host, order) {
@@ -303,6 +348,7 @@ impl Campaign {
             agents: BTreeMap::new(),
             fault: None,
             sweep: self.sweep,
+            variant: self.variant.clone(),
         })
     }
 
@@ -317,9 +363,11 @@ impl Campaign {
     fn order(&self, id: &str) -> Order {
         let servers: Vec<String> = self.servers.iter().map(|server| server.address.to_string()).collect();
         let plan = if self.plan_text.is_some() { format!("runs/{id}/plan.toml") } else { self.plan.clone() };
+        let (result, load_start) =
+            (format!("runs/{id}/result.json"), format!("--load-start-file=runs/{id}/{LOAD_START_FILE}"));
         let words =
-            ["run", &plan, "--servers", &servers.join(","), "--json", &format!("runs/{id}/result.json")];
-        let of_timeline = self.timeline.iter().flat_map(|it| it.test_client_flags(id, &self.servers));
+            ["run", &plan, "--servers", &servers.join(","), "--json", &result, "--failover", &load_start];
+        let of_timeline = self.timeline.iter().flat_map(|it| it.test_client_flags(&self.servers));
         Order {
             id: id.to_owned(),
             plan_text: self.plan_text.clone().unwrap_or_default(),
@@ -443,6 +491,21 @@ fn servers(inventory: &Inventory) -> Result<Vec<Server>> {
         "no node in the inventory has a known address; run 'violet-testbed inventory check'"
     );
     Ok(servers)
+}
+
+/// Refuses a `--set` that is meant for the nodes.
+fn check_change(change: &str) -> Result<()> {
+    let name = change.split('=').next().unwrap_or_default().trim();
+    let is_for_nodes =
+        name == "settings" || Setting::named(name).is_ok() && !PLAN_AND_NODE_SETTINGS.contains(&name);
+    ensure!(!is_for_nodes, "--set {change}: here --set changes the plan; {NODE_SETTINGS_HINT}");
+    Ok(())
+}
+
+/// Whether a plan has settings for nodes that it starts itself.
+fn has_cluster_settings(plan: &[u8]) -> bool {
+    let plan: toml::Table = text::decode_lossy(plan).parse().unwrap_or_default();
+    plan.get("cluster").is_some_and(|cluster| cluster.get("settings").or(cluster.get("data")).is_some())
 }
 
 fn is_file(plan: &str) -> bool {

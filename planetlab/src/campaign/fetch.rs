@@ -5,12 +5,14 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::command::{keep, tell};
 use super::record::{Ending, Run};
+use super::timeline::{Timeline, halt_player};
 use super::{on_host, planned_ends};
 use crate::emulation::Emulation;
 use crate::inventory::{self, Host, Inventory};
@@ -64,12 +66,14 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         println!("Nothing to fetch: every run in {} has a known outcome.", directory.display());
     }
     for mut run in runs {
-        if run.is_open() {
-            add_faults(&fleet, &inventory, &directory, &run)?;
-        }
+        let was_open = run.is_open();
         fetch(&fleet, &inventory, &directory, &mut run)?;
         run.save(&directory)?;
         if let Some(mut setup) = Setup::load(&directory, Subject::Run(&run.id))? {
+            let has_recovered = !run.is_open() && recover_timeline(&fleet, &inventory, &run, &mut setup);
+            if was_open || has_recovered {
+                add_faults(&fleet, &inventory, &directory, &run, &mut setup);
+            }
             planned_ends::excuse(&mut setup, &run, &directory);
             setup.save(&directory, Subject::Run(&run.id))?;
         }
@@ -79,21 +83,36 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
 }
 
 /// Adds the faults that were applied after the command that started the run had lost contact.
-fn add_faults(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &Run) -> Result<()> {
-    let Some(mut setup) = Setup::load(directory, Subject::Run(&run.id))? else { return Ok(()) };
+fn add_faults(fleet: &Fleet, inventory: &Inventory, directory: &Path, run: &Run, setup: &mut Setup) {
     setup.add_faults(Emulation::read(inventory).as_ref(), directory);
     setup.add_clocks(
         fleet,
         &run.from.iter().filter_map(|from| inventory.host(&from.name)).collect::<Vec<_>>(),
     );
-    setup.save(directory, Subject::Run(&run.id))
 }
 
-/// Stops the named runs on all hosts. Returns whether that succeeded on every host.
+/// Ends the timeline of a run whose command was killed, and adds what the hosts have applied. Returns whether it did.
+fn recover_timeline(fleet: &Fleet, inventory: &Inventory, run: &Run, setup: &mut Setup) -> bool {
+    if setup.open_timeline.is_empty() {
+        return false;
+    }
+    let timeline = Timeline::of_lines(setup.open_timeline.iter(), inventory, Duration::MAX);
+    let recovered = timeline.and_then(|it| it.recover(fleet, inventory, &run.id));
+    let Ok((faults, failures)) = recovered.inspect_err(|error| eprintln!("timeline: {error:#}")) else {
+        return false;
+    };
+    setup.faults.extend(faults);
+    setup.timeline_failures.extend(failures);
+    setup.open_timeline.clear();
+    true
+}
+
+/// Stops the named runs and their timelines on all hosts. Returns whether that succeeded on every host.
 fn end(fleet: &Fleet, inventory: &Inventory, names: &[&String]) -> bool {
     let (hosts, why) = (inventory.all(), format!("by {}", owner()));
     let ended = fleet.on_all(&hosts, hosts.len(), |host| {
         for name in names {
+            halt_player(fleet, host, Some(name))?;
             if on_host::end(fleet, host, name, &why)? {
                 println!("{}: run {name} was stopped", host.name);
             }

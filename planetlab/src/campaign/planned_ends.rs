@@ -24,14 +24,12 @@ fn has_ended(result: &RunResult, server: &str) -> bool {
     let events = result.events.iter().filter(|event| event.servers.iter().any(|it| it == server));
     let last =
         events.map(|event| event.kind.as_str()).rfind(|kind| ["kill", "shutdown", "start"].contains(kind));
-    let crashes = result.checks.iter().chain(&result.advice).filter(|check| check.name.contains(" crash ("));
-    let mut victims = crashes.filter_map(|check| check.seen.split_once("killed ")?.1.split(" (").next());
-    last.is_some_and(|kind| kind != "start") || victims.any(|list| list.split(", ").any(|it| it == server))
+    last.is_some_and(|kind| kind != "start")
 }
 
 #[cfg(test)]
 mod tests {
-    use violet_results::result::{Check, Event};
+    use violet_results::result::Event;
 
     use super::*;
 
@@ -46,12 +44,10 @@ mod tests {
         };
         let events =
             [("shutdown", "a:1"), ("kill", "b:1"), ("start", "b:1"), ("suspend", "c:1")].map(event).to_vec();
-        let seen = "killed d:1, e:10 (Shutdown); members agreed".into();
-        let checks = vec![Check { name: "last: crash (raw)".into(), passed: Some(true), seen }];
-        let result = RunResult { events, checks, ..RunResult::default() };
+        let result = RunResult { events, ..RunResult::default() };
         assert_eq!(
-            ["a:1", "b:1", "c:1", "d:1", "e:1"].map(|it| has_ended(&result, it)),
-            [true, false, false, true, false]
+            ["a:1", "b:1", "c:1", "d:1"].map(|it| has_ended(&result, it)),
+            [true, false, false, false]
         );
     }
 }

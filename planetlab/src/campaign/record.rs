@@ -17,7 +17,7 @@ use crate::files;
 /// The format version of `run.json`. Other versions are rejected.
 pub const LAYOUT: u32 = 1;
 /// The maximum number of runs to load; the latest are kept.
-const RUNS_READ_MAX: usize = 500;
+pub const RUNS_READ_MAX: usize = 500;
 /// The prefix of the reason why a run was refused.
 const NOT_STARTED: &str = "not started: ";
 
@@ -46,6 +46,9 @@ pub struct Run {
     /// The start time of the sweep that it is a part of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sweep: Option<u64>,
+    /// The node setting that its sweep varies, as `name=value`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variant: Option<String>,
 }
 
 /// A node.
@@ -184,6 +187,7 @@ mod tests {
             agents: BTreeMap::new(),
             fault: None,
             sweep: None,
+            variant: None,
         };
         for id in ["2-smoke", "1-smoke"] {
             run(id).save(directory.path()).unwrap();

@@ -12,8 +12,8 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
 use violet_link::{Control, Roster};
 
+pub use self::director::halt_player;
 use self::messages::Action;
-use super::on_host::LOAD_START_FILE;
 use super::record::Server;
 use crate::emulation::Emulation;
 use crate::inventory::Inventory;
@@ -82,11 +82,26 @@ impl Timeline {
         limit: Duration,
     ) -> Result<Option<Self>> {
         let Some(lines) = matches.get_many::<String>("timeline") else { return Ok(None) };
+        Self::of_lines(lines, inventory, limit).context("--timeline").map(Some)
+    }
+
+    /// Reads entries as the flag or [`Self::lines`] gives them.
+    ///
+    /// # Errors
+    /// As [`Self::from_matches`].
+    pub fn of_lines<'a>(
+        lines: impl Iterator<Item = &'a String>,
+        inventory: &Inventory,
+        limit: Duration,
+    ) -> Result<Self> {
         let hosts: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
         let lines: Vec<&str> = lines.map(String::as_str).collect();
         Self::parse(&lines, &hosts, Emulation::read(inventory).as_ref(), limit)
-            .context("--timeline")
-            .map(Some)
+    }
+
+    /// The entries in order, as text.
+    pub fn lines(&self) -> Vec<String> {
+        self.entries.iter().map(|entry| format!("{}s {}", entry.at.as_secs_f64(), entry.text)).collect()
     }
 
     fn parse(lines: &[&str], hosts: &[&str], emulator: Option<&Emulation>, limit: Duration) -> Result<Self> {
@@ -121,14 +136,13 @@ impl Timeline {
         Ok(())
     }
 
-    /// The flags with which the test client signals the load's start, and expects the nodes' absence. A link command can
+    /// The flags with which the test client expects the nodes' absence. A link command can
     /// silence any node; the testbed still finds those that have died.
-    pub fn test_client_flags(&self, id: &str, servers: &[Server]) -> Vec<String> {
+    pub fn test_client_flags(&self, servers: &[Server]) -> Vec<String> {
         let hosts = self.hosts();
         let changes_links = self.entries.iter().any(|entry| matches!(entry.fault, Fault::Link(_)));
         let victims = servers.iter().filter(|server| changes_links || hosts.contains(server.name.as_str()));
-        let may_stop = victims.map(|server| format!("--may-stop={}", server.address));
-        may_stop.chain([format!("--load-start-file=runs/{id}/{LOAD_START_FILE}")]).collect()
+        victims.map(|server| format!("--may-stop={}", server.address)).collect()
     }
 
     /// The hosts whose nodes it acts on.
@@ -240,7 +254,7 @@ mod tests {
             region: String::new(),
         });
         let may_stop = |line| {
-            let flags = parse(&[line], true).unwrap().test_client_flags("id", &servers);
+            let flags = parse(&[line], true).unwrap().test_client_flags(&servers);
             flags.iter().filter(|flag| flag.starts_with("--may-stop")).count()
         };
         assert_eq!(["1s crash nyc", "1s isolate n2"].map(may_stop), [1, 2]);

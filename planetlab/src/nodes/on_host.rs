@@ -7,7 +7,7 @@ use super::keeper::{Paths, PidFile, Process, keep, write_private};
 use super::player;
 use crate::memory;
 use crate::when::now_precisely;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -169,7 +169,8 @@ fn print(value: &impl Serialize) -> Result<()> {
     Ok(())
 }
 
-/// Starts the node. A restart stops the old node only after the request has been parsed and the new files are written.
+/// Starts the node. A restart stops the old node only after the request has been parsed, the new files are written and the
+/// settings are accepted.
 fn start(dir: &Path, is_restart: bool) -> Result<Started> {
     let mut text = Vec::new();
     std::io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut text)?;
@@ -189,12 +190,29 @@ fn start(dir: &Path, is_restart: bool) -> Result<Started> {
     write_private(&paths.servers(), request.servers.as_bytes())?;
     write_private(&paths.key(), request.key.as_bytes())?;
     if is_restart {
+        check(dir, &paths, &request)?;
         stop(dir)?;
+    } else {
+        player::halt(dir)?;
     }
     let launch =
         Launch { arguments: arguments(&paths, &request), owner: request.owner, listen: request.listen };
     write_private(&paths.launch(), &serde_json::to_vec(&launch)?)?;
     start_keeper(dir, &launch)
+}
+
+/// Has the deployed node check its settings.
+fn check(dir: &Path, paths: &Paths, request: &StartRequest) -> Result<()> {
+    let mut node = std::process::Command::new(dir.join("current/violet"));
+    let checked = node.args(arguments(paths, request)).arg("--check").current_dir(&paths.node).output()?;
+    let said = String::from_utf8_lossy(&checked.stderr);
+    let reason = said.lines().find(|line| !NOTICES.iter().any(|notice| line.starts_with(notice)));
+    ensure!(
+        checked.status.success(),
+        "{}; the node was left as it was",
+        reason.unwrap_or("invalid settings")
+    );
+    Ok(())
 }
 
 /// Starts the node as the last `start` did.
@@ -301,6 +319,7 @@ impl<'a> LogLine<'a> {
 
 /// Stops the node and its supervisor. Returns whether either was running.
 fn stop(dir: &Path) -> Result<bool> {
+    player::halt(dir)?;
     let paths = Paths::of(dir);
     let Some(file) = PidFile::read(&paths)? else { return Ok(false) };
     let was_there = !file.alive().is_empty();

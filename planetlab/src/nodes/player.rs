@@ -1,7 +1,8 @@
 //! The player: a detached process that applies a timeline's entries to its host's node, by the host's clock.
 //!
 //! It needs no SSH connection, so neither a long RTT nor a link fault delays an entry. Its standard output is a log of JSON
-//! lines, which stays locked until it exits. It leaves no node paused.
+//! lines, which stays locked until it exits. It leaves no node paused. It ends with its run, and when a
+//! command starts or stops its node.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -26,6 +27,16 @@ fn log_file(dir: &Path) -> PathBuf {
     Paths::of(dir).node.join("timeline.log")
 }
 
+/// Where the log of a player that was told to end stays, until the next one begins.
+fn ended_log_file(dir: &Path) -> PathBuf {
+    Paths::of(dir).node.join("timeline.ended")
+}
+
+/// The file with the name of the latest player's run.
+fn run_file(dir: &Path) -> PathBuf {
+    Paths::of(dir).node.join("timeline.run")
+}
+
 /// Starts the player with the [`Part`] on standard input.
 pub(super) fn begin(dir: &Path) -> Result<()> {
     let part: Part =
@@ -33,6 +44,7 @@ pub(super) fn begin(dir: &Path) -> Result<()> {
     let log =
         File::create_new(log_file(dir)).context("another timeline is in progress, or the disk is full")?;
     log.lock()?;
+    fs::write(run_file(dir), &part.run)?;
     let mut command = Command::new(std::env::current_exe()?);
     command
         .args(["on-host", "timeline-play"])
@@ -44,7 +56,7 @@ pub(super) fn begin(dir: &Path) -> Result<()> {
     Ok(serde_json::to_writer(input, &part)?)
 }
 
-/// Plays the [`Part`] on standard input, until its log is removed.
+/// Plays the [`Part`] on standard input, until its log is renamed.
 pub(super) fn play(dir: &Path) -> Result<()> {
     nix::unistd::setsid().context("setsid")?;
     let part: Part = serde_json::from_reader(io::stdin())?;
@@ -73,12 +85,21 @@ pub(super) fn play(dir: &Path) -> Result<()> {
 }
 
 /// Ends the player, if there is one, and waits for it.
+pub(super) fn halt(dir: &Path) -> Result<()> {
+    match fs::rename(log_file(dir), ended_log_file(dir)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+        // Another command may have told it to end.
+        _ => Ok(File::open(ended_log_file(dir)).map_or(Ok(()), |log| log.lock())?),
+    }
+}
+
+/// Ends the player of the run that standard input names, or any player if that is empty, and returns its log.
 pub(super) fn end(dir: &Path) -> Result<Account> {
-    let (paths, mut played) = (Paths::of(dir), Vec::new());
-    if let Ok(log) = File::open(log_file(dir)) {
-        fs::remove_file(log_file(dir))?;
-        log.lock()?;
-        played.extend(io::read_to_string(log)?.lines().filter_map(|line| serde_json::from_str(line).ok()));
+    let (paths, run, mut played) = (Paths::of(dir), io::read_to_string(io::stdin())?, Vec::new());
+    if run.is_empty() || fs::read_to_string(run_file(dir)).is_ok_and(|own| own == run) {
+        halt(dir)?;
+        let log = fs::read_to_string(ended_log_file(dir)).unwrap_or_default();
+        played.extend(log.lines().filter_map(|line| serde_json::from_str(line).ok()));
     }
     Ok(Account { played, is_running: running(&paths)?.is_some(), can_start: paths.launch().exists() })
 }

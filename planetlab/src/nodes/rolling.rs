@@ -40,6 +40,9 @@ pub fn restart(
         let started = plan.restart(fleet, host);
         if started.is_ok() {
             plan.given.keep(dir)?;
+            if host.name == plan.inventory.hosts[0].name {
+                plan.announce();
+            }
         }
         let settled = started.and_then(|_| await_settled(fleet, host, members, settle_time_max));
         match settled {

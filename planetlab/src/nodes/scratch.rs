@@ -8,7 +8,7 @@ use anyhow::Result;
 use clap::ArgMatches;
 
 use super::rolling::await_settled;
-use super::{GIVEN_FILE, Given, Plan, member, stop_node};
+use super::{Given, Plan, member, stop_node};
 use crate::inventory::{Host, Inventory, at_once, local_dir};
 use crate::remote::{Fleet, HostError, SHORT_DEADLINE, print_failures, quoted};
 
@@ -18,19 +18,24 @@ const DATA: &str = "sweep-data";
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Starts an empty cluster on all hosts of `inventory`, runs `body` once it has settled, and removes it. Returns whether
-/// all of that succeeded; hosts that failed are named on stderr.
+/// all of that succeeded; hosts that failed are named on stderr. `variant` is the name and value of one more setting.
 pub fn with_cluster(
     fleet: &Fleet,
     inventory: Inventory,
+    variant: Option<(&str, &str)>,
     matches: &ArgMatches,
     body: impl FnOnce() -> Result<bool>,
 ) -> Result<bool> {
-    let (plan, at_once) = (plan(inventory, matches)?.admitting_hosts(fleet, matches)?, at_once(matches));
+    let (plan, at_once) =
+        (plan(inventory, variant, matches)?.admitting_hosts(fleet, matches)?, at_once(matches));
     let hosts = plan.inventory.all();
     let starts =
         fleet.on_all(&hosts, at_once, |host| remove_data(fleet, host).and_then(|()| plan.start(fleet, host)));
     let settle = |host| await_settled(fleet, host, hosts.len(), SETTLE_TIME_MAX);
     let is_up = print_failures(&starts) && print_failures(&fleet.on_all(&hosts, at_once, settle));
+    if is_up {
+        plan.announce();
+    }
     let outcome = if is_up { body() } else { Ok(false) };
     // Where the start failed, the node may be another operator's.
     let started: Vec<&Host> =
@@ -43,8 +48,9 @@ pub fn with_cluster(
     Ok(outcome? && is_removed)
 }
 
-fn plan(inventory: Inventory, matches: &ArgMatches) -> Result<Plan> {
-    let mut given = Given::read(&local_dir(matches).join(GIVEN_FILE))?;
+fn plan(inventory: Inventory, variant: Option<(&str, &str)>, matches: &ArgMatches) -> Result<Plan> {
+    let mut given = Given::read(&local_dir(matches))?;
+    given.settings.extend(variant.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let has_data =
         given.settings.get("data").or(inventory.settings.get("data")).is_some_and(|it| !it.is_empty());
     // The empty value overrides a host's VIOLET_DATA.
@@ -72,7 +78,8 @@ mod tests {
         let matches = stop_command().get_matches_from(["x", "--dir", dir.path().to_str().unwrap()]);
         let (settings, hosts) =
             ([("data".into(), "/precious".into())].into(), vec![Host::new("a", "127.0.0.1")]);
-        let plan = plan(Inventory { path: "i".into(), gossip: None, settings, hosts }, &matches).unwrap();
+        let plan =
+            plan(Inventory { path: "i".into(), gossip: None, settings, hosts }, None, &matches).unwrap();
         assert_eq!(
             plan.settings.iter().map(|(_, value)| value).collect::<Vec<_>>(),
             ["key", DATA, "require", "on"]

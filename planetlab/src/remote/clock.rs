@@ -3,6 +3,7 @@
 //! A script on the host replies to each line with its time. The exchange with the lowest RTT is used, and the host's
 //! timestamp is assumed to lie at its midpoint, so the error is at most half that RTT.
 
+use super::retry::{self, Master};
 use super::{Fleet, HostError, Output, failure, login};
 use crate::inventory::Host;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -31,7 +32,16 @@ impl Fleet {
     /// # Errors
     /// As [`Fleet::run`], and when the host's answers are no times.
     pub fn clock_offset(&self, host: &Host, deadline: Duration) -> Result<ClockOffset, HostError> {
-        let mut command = self.command(host, SCRIPT);
+        retry::logins(deadline, |master, left| self.measure_clock(host, master, left))
+    }
+
+    fn measure_clock(
+        &self,
+        host: &Host,
+        master: Master,
+        deadline: Duration,
+    ) -> Result<ClockOffset, HostError> {
+        let mut command = self.command(host, master, SCRIPT);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(|error| HostError::Here(format!("ssh: {error}")))?;
         let lines = lines(&mut child);
@@ -59,7 +69,9 @@ impl Fleet {
                 status,
                 last_line: format!("'date' printed '{line}', which is not a timestamp"),
             },
-            Ok(_) | Err(Trouble::Ended) => failure(status, &output),
+            Ok(_) | Err(Trouble::Ended) => {
+                HostError::before_login(&output).unwrap_or_else(|| failure(status, &output))
+            }
         })
     }
 }

@@ -14,6 +14,10 @@ pub(super) const SSH_FAILED_STATUS: i32 = 255;
 pub enum HostError {
     /// The host is down, refuses connections or does not resolve. Holds ssh's message.
     Dead(String),
+    /// The connection was closed before the login, for no stated reason. Holds ssh's message.
+    Dropped(String),
+    /// The login at a jump host failed, for this reason.
+    JumpHost(String),
     /// The connection was lost during the command, which may still be running.
     Broken,
     /// SSH authentication failed.
@@ -64,6 +68,34 @@ impl HostError {
         }
     }
 
+    /// The error of a connection that ended before its login, if that is what ssh reports. Any other line then comes from a
+    /// jump host's ssh or from a `ProxyCommand`.
+    pub(super) fn before_login(output: &Output) -> Option<Self> {
+        let said = String::from_utf8_lossy(&output.stderr);
+        if said.contains("Connection to UNKNOWN port 65535 timed out") {
+            return Some(Self::Dead("no answer from it or from its jump host".into()));
+        }
+        let (closed, proxy): (Vec<&str>, Vec<&str>) = said.lines().partition(|line| is_closed_early(line));
+        let (closed, proxy) = (last_line(closed.first()?)?, proxy.join("\n"));
+        let line_with =
+            |words: &[&str]| last_line(proxy.lines().find(|line| words.iter().any(|it| line.contains(it)))?);
+        if let Some(line) = line_with(&["open failed"]) {
+            return Some(Self::Dead(format!("its jump host cannot reach it: {line}")));
+        }
+        Some(match (Self::of_ssh(&proxy, String::new()), line_with(&["ssh: ", "Permission denied ("])) {
+            (Self::WrongKey, line) => Self::JumpHost(format!(
+                "wrong key: {}; check its User and IdentityFile in your ssh configuration",
+                line.as_deref().unwrap_or("too many authentication failures")
+            )),
+            (Self::UnknownHostKey, _) => {
+                Self::JumpHost("unknown host key: log in to it once manually".into())
+            }
+            (error @ Self::ChangedHostKey, _) => Self::JumpHost(error.to_string()),
+            (_, Some(line)) => Self::JumpHost(Self::Dead(line).to_string()),
+            (_, None) => Self::Dropped(last_line(&proxy).unwrap_or(closed)),
+        })
+    }
+
     fn of_ssh(said: &str, last_line: String) -> Self {
         if let Some(line) = said.lines().find(|line| is_about_options(line)) {
             return Self::Here(format!(
@@ -88,6 +120,10 @@ impl fmt::Display for HostError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Dead(said) => write!(f, "dead host: {said}"),
+            Self::Dropped(said) => {
+                write!(f, "the connection was closed before the login, on every attempt: {said}")
+            }
+            Self::JumpHost(why) => write!(f, "at its jump host: {why}"),
             Self::Broken => f.write_str("connection lost; the remote command may still be running"),
             Self::WrongKey => {
                 f.write_str("wrong key: SSH authentication failed; check user and identity in the inventory")
@@ -123,6 +159,17 @@ impl std::error::Error for HostError {}
 fn is_broken(said: &str) -> bool {
     let words = ["client_loop: ", " closed by remote host", "Timeout, server ", "mux_client_read_packet"];
     said.trim().is_empty() || words.iter().any(|word| said.contains(word))
+}
+
+/// Whether a line of ssh's stderr reports a connection that ended during its key exchange.
+fn is_closed_early(line: &str) -> bool {
+    let begins = [
+        "kex_exchange_identification",
+        "ssh_exchange_identification",
+        "Connection closed by ",
+        "Connection reset by ",
+    ];
+    begins.iter().any(|begin| line.starts_with(begin))
 }
 
 /// Whether a line of ssh's stderr reports unusable local options, rather than a problem with the host.
@@ -182,6 +229,40 @@ mod tests {
         is("Connection to h closed by remote host.\r\n", "connection lost");
         is("Connection closed by 10.0.0.1 port 22\r\n", "dead host: Connection closed");
         is("tar: x: Cannot write: No space left on device\n", "disk full");
+    }
+
+    #[test]
+    fn a_failure_at_a_jump_host_gets_its_cause() {
+        for (proxy, begin) in [
+            ("", "the connection was closed before the login"),
+            (
+                "sh: 1: exec: nc: not found",
+                "the connection was closed before the login, on every attempt: sh: 1",
+            ),
+            ("me@gate: Permission denied (publickey).", "at its jump host: wrong key: me@gate"),
+            (
+                "REMOTE HOST IDENTIFICATION HAS CHANGED\nHost key verification failed.",
+                "at its jump host: changed host key",
+            ),
+            ("Host key verification failed.", "at its jump host: unknown host key"),
+            (
+                "ssh: connect to host gate port 22: Connection refused",
+                "at its jump host: dead host: ssh: connect",
+            ),
+            (
+                "channel 0: open failed: connect failed\nstdio forwarding failed",
+                "dead host: its jump host cannot reach it",
+            ),
+        ] {
+            let stderr =
+                format!("{proxy}\r\nkex_exchange_identification: Connection closed by remote host\r\n");
+            let said = HostError::before_login(&Output { stdout: Vec::new(), stderr: stderr.into() })
+                .unwrap()
+                .to_string();
+            assert!(said.starts_with(begin), "{said}");
+        }
+        let stderr = b"Connection to h closed by remote host.".to_vec();
+        assert_eq!(HostError::before_login(&Output { stdout: Vec::new(), stderr }), None);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::journal::Journal;
 use crate::latency::record::Measurement;
 use crate::probe::store;
 use crate::setup::{Setup, Subject};
-use crate::{files, memory};
+use crate::{files, memory, when};
 
 /// Defines the `report` subcommand.
 pub fn command() -> Command {
@@ -21,7 +21,7 @@ pub fn command() -> Command {
         Arg::new(name).long(name).value_name("file").help(help).value_parser(value_parser!(PathBuf))
     };
     Command::new("report")
-        .about("Write a self-contained HTML report of all saved probes and runs, and CSV files")
+        .about("Write a self-contained HTML report of all saved probes and runs, with CSV and SVG files")
         .arg(
             file("dir", "Directory of saved probes and runs.")
                 .value_name("directory")
@@ -30,6 +30,10 @@ pub fn command() -> Command {
         .arg(file("html", "HTML output file [default: report.html in the directory]."))
         .arg(
             file("csv", "Directory for the CSV files [default: csv beside the HTML file].")
+                .value_name("directory"),
+        )
+        .arg(
+            file("svg", "Directory for the charts as SVG files [default: svg beside the HTML file].")
                 .value_name("directory"),
         )
         .arg(file("markdown", "Also write the report as Markdown."))
@@ -48,9 +52,37 @@ pub fn command() -> Command {
 /// Nothing to report, an unknown run, or a file that cannot be read or written.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let directory = matches.get_one::<PathBuf>("dir").expect("it has a default");
+    let path = |name| matches.get_one::<PathBuf>(name).cloned();
+    let outputs = Outputs {
+        html: path("html"),
+        markdown: path("markdown"),
+        csv: path("csv"),
+        svg: path("svg"),
+        hdr_log: None,
+    };
+    write_all(directory, chosen(directory, matches)?, matches.contains_id("run"), outputs)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes the report of one sweep into a folder of its own.
+///
+/// # Errors
+/// A file cannot be read or written.
+pub fn of_sweep(directory: &Path, started: u64) -> Result<()> {
+    let mut runs = Run::load_all(directory)?;
+    runs.retain(|run| run.sweep == Some(started));
+    let html = Some(directory.join("sweeps").join(when::in_name(started)).join("report.html"));
+    if runs.is_empty() {
+        Ok(())
+    } else {
+        write_all(directory, runs, true, Outputs { html, ..Outputs::default() })
+    }
+}
+
+/// Writes the report's files, and prints its summary. A selection of runs is reported without other measurements.
+fn write_all(directory: &Path, runs: Vec<Run>, is_selection: bool, outputs: Outputs) -> Result<()> {
     let probes = store::load_all(directory)?;
-    let runs = chosen(directory, matches)?;
-    let (latencies, journal) = match matches.contains_id("run") {
+    let (latencies, journal) = match is_selection {
         true => (Vec::new(), None),
         false => (Measurement::load_latest(directory)?, Journal::load(directory)?),
     };
@@ -61,7 +93,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         );
     }
     let (measured, faults) = results::load(directory, &runs);
-    let memory = match matches.contains_id("run") {
+    let memory = match is_selection {
         true => super::memory::of_runs(directory, &runs, &measured)?,
         false => memory::load(directory)?,
     };
@@ -83,21 +115,25 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
         memory: Some(&memory),
     };
     let report = Report::new(sources, faults);
-    let page = matches.get_one::<PathBuf>("html").cloned().unwrap_or_else(|| directory.join("report.html"));
-    write(&page, &html::page(&report))?;
-    if let Some(file) = matches.get_one::<PathBuf>("markdown") {
+    let (page, text) = (outputs.html.unwrap_or_else(|| directory.join("report.html")), html::page(&report));
+    write(&page, &text)?;
+    if let Some(file) = &outputs.markdown {
         write(file, &markdown::text(&report))?;
     }
     if !measured.is_empty() {
-        let csv = matches.get_one::<PathBuf>("csv").cloned().unwrap_or_else(|| page.with_file_name("csv"));
-        let named: Vec<_> =
-            measured.into_iter().map(|it| (format!("{} from {}", it.run, it.from.name), it.result)).collect();
+        let [csv, svg] = [(outputs.csv, "csv"), (outputs.svg, "svg")]
+            .map(|(given, name)| given.unwrap_or_else(|| page.with_file_name(name)));
+        let named: Vec<_> = measured
+            .iter()
+            .map(|it| (format!("{} from {}", it.run, it.from.name), it.as_reported()))
+            .collect();
         reports::write(&Outputs { csv: Some(csv.clone()), ..Outputs::default() }, &named)?;
-        println!("Written to {}", csv.display());
+        reports::write_charts(&svg, &text)?;
+        println!("Written to {}\nWritten to {}", csv.display(), svg.display());
     }
     println!("{}", report.verdict);
     report.findings.iter().for_each(|finding| println!("{finding}"));
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn chosen(directory: &Path, matches: &ArgMatches) -> Result<Vec<Run>> {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use violet_base::config::{SETTINGS, Setting};
 use violet_results::experiment::Experiment;
 use violet_results::result::RunResult;
 
 use super::method::grouped;
 use crate::campaign::record::Run;
+use crate::inventory::OWN_SETTINGS;
 use crate::setup::{NodeSetup, Setup};
 
 /// The condition that lists the hosts under test.
@@ -32,10 +34,16 @@ pub fn experiment(run: &Run, setup: Option<&Setup>, result: &RunResult) -> Exper
             ("version", of_nodes(&|node| node.version.clone())),
             ("release", of_nodes(&|node| node.release.clone())),
         ]);
-        for name in nodes().flat_map(|(_, node)| node.settings.keys()).collect::<BTreeSet<_>>() {
+        let known = SETTINGS.iter().map(|setting| setting.name).filter(|name| !OWN_SETTINGS.contains(name));
+        let given = nodes().flat_map(|(_, node)| node.settings.keys().map(String::as_str));
+        for name in known.chain(given).collect::<BTreeSet<_>>() {
+            let default = match Setting::named(name).map(Setting::described_default) {
+                Ok("") => "none",
+                default => default.unwrap_or("default"),
+            };
             conditions.push((
                 name,
-                of_nodes(&|node| node.settings.get(name).map_or("unset", String::as_str).to_owned()),
+                of_nodes(&|node| node.settings.get(name).map_or(default, String::as_str).to_owned()),
             ));
         }
     }
@@ -78,7 +86,7 @@ mod tests {
         assert_eq!(check(|_, node| node.release = "ab".into()), "release=ab");
         assert_eq!(
             check(|_, node| node.settings = [("workers".into(), "2".into())].into()),
-            "workers=2 (on fra) and unset (on nyc)"
+            "workers=0 (on nyc) and 2 (on fra)"
         );
     }
 }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use violet_results::access::Access;
+use violet_results::faults::IN_FLIGHT_SECONDS;
 use violet_results::result::{Event, Phase, RunResult, Second};
 use violet_results::words;
 
@@ -11,15 +13,23 @@ use crate::faults::Applied;
 use crate::probe::table::median;
 use crate::setup::Setup;
 
-/// A request that is sent this long before a fault may still be in flight when it begins.
-const IN_FLIGHT_SECONDS: f64 = 1.0;
-
 /// Commands that are at most this far apart were meant to coincide.
 const TOGETHER_SECONDS: f64 = 0.5;
 
 /// The headings of [`periods`].
-pub const HEAD: [&str; 9] =
-    ["period", "seconds", "requests", "offered", "goodput", "timed out", "wrong", "p50", "p99"];
+pub const HEAD: [&str; 11] = [
+    "period",
+    "seconds",
+    "requests",
+    "offered",
+    "goodput",
+    "timed out",
+    "wrong",
+    "read p50",
+    "read p99",
+    "write p50",
+    "write p99",
+];
 /// How to read [`periods`].
 pub const ABOUT: &str = "The table counts a request where it was first sent, if the result records that, and the chart where it \
                          ended. All seconds count from the start of the first load. A fault's period includes the requests \
@@ -99,8 +109,8 @@ fn faulty_seconds(load: &Phase, faults: &[Event]) -> Vec<(Range<u64>, String)> {
     all
 }
 
-/// `origin` is the second of the run from which the rows count.
-fn periods_of(load: &Phase, origin: f64, faults: &[Event]) -> Vec<Vec<Cell>> {
+/// The names and seconds of the periods before, during and after each fault. Empty if none has reached the load.
+pub fn spans(load: &Phase, faults: &[Event]) -> Vec<(String, Range<u64>)> {
     let faulty = faulty_seconds(load, faults);
     let Some((first, _)) = faulty.first() else { return Vec::new() };
     // The first second is the warm-up.
@@ -109,21 +119,31 @@ fn periods_of(load: &Phase, origin: f64, faults: &[Event]) -> Vec<Vec<Cell>> {
         let next = faulty.get(index + 1).map_or(load.window_seconds.round() as u64, |(next, _)| next.start);
         periods.extend([(format!("during {name}"), span.clone()), (format!("after {name}"), span.end..next)]);
     }
+    periods
+}
+
+/// The p50 of the median second, and the p99 of the worst. A second without such requests has neither.
+pub fn percentiles(seconds: &[&Second], part: Access) -> [Option<f64>; 2] {
+    let known = || seconds.iter().map(|second| part.in_second(second)).filter(|it| 0.0 < it.p50_ms);
+    [median(known().map(|it| it.p50_ms)), known().map(|it| it.p99_ms).reduce(f64::max)]
+}
+
+/// `origin` is the second of the run from which the rows count.
+fn periods_of(load: &Phase, origin: f64, faults: &[Event]) -> Vec<Vec<Cell>> {
     let seconds = if load.seconds_by_start.is_empty() { &load.seconds } else { &load.seconds_by_start };
     let offset = (load.at_seconds - origin).round() as u64;
     let row = |(name, span)| period(seconds, &format!("{}, {name}", load.name), span, offset);
-    periods.into_iter().filter_map(row).collect()
+    spans(load, faults).into_iter().filter_map(row).collect()
 }
 
 fn period(all: &[Second], name: &str, span: Range<u64>, offset: u64) -> Option<Vec<Cell>> {
     let seconds: Vec<&Second> = all.iter().filter(|second| span.contains(&second.at)).collect();
-    let p99 = seconds.iter().map(|second| second.p99_ms).reduce(f64::max)?;
-    // A second in which no request ended has no latency.
-    let p50 = median(seconds.iter().map(|second| second.p50_ms).filter(|ms| 0.0 < *ms));
+    seconds.first()?;
+    let latencies = [Access::Reads, Access::Writes].into_iter().flat_map(|part| percentiles(&seconds, part));
     let sum = |count: fn(&Second) -> u64| seconds.iter().copied().map(count).sum::<u64>();
     let rate = |count: u64| Cell::text(words::rate(count as f64 / seconds.len() as f64));
     let wrong = sum(|second| second.wrong);
-    Some(vec![
+    let counts = [
         Cell::text(name),
         Cell::text(format!("{} to {}", offset + span.start, offset + span.end)),
         Cell::text(words::count(sum(|second| second.offered))),
@@ -131,14 +151,19 @@ fn period(all: &[Second], name: &str, span: Range<u64>, offset: u64) -> Option<V
         rate(sum(|second| second.good)),
         Cell::text(words::count(sum(|second| second.timed_out))),
         Cell::text(words::count(wrong)).bad_if(0 < wrong),
-        Cell::text(p50.map_or("–".to_owned(), words::latency)),
-        Cell::text(words::latency(p99)),
-    ])
+    ];
+    Some(
+        counts
+            .into_iter()
+            .chain(latencies.map(|ms| Cell::text(ms.map_or("–".to_owned(), words::latency))))
+            .collect(),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use violet_results::fake;
+    use violet_results::result::Percentiles;
 
     use super::super::results::tests::sample;
     use super::super::tables;
@@ -153,8 +178,7 @@ mod tests {
                 offered: 50,
                 good,
                 timed_out: 50 - good,
-                p50_ms: ms,
-                p99_ms: ms,
+                reads: Percentiles { p50_ms: ms, p99_ms: ms },
                 ..Second::default()
             }
         };
@@ -187,9 +211,33 @@ mod tests {
     fn a_fault_divides_its_load_into_three_periods_by_send_time() {
         let table = tables::Table { rows: periods(&faulted()), ..Default::default() };
         let expected = [
-            ["mix, before", "21 to 22", "50", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
-            ["mix, during <cut>", "22 to 24", "100", "50.0 /s", "30.0 /s", "40", "0", "900 ms", "900 ms"],
-            ["mix, after <cut>", "24 to 26", "100", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms"],
+            ["mix, before", "21 to 22", "50", "50.0 /s", "50.0 /s", "0", "0", "100 ms", "100 ms", "–", "–"],
+            [
+                "mix, during <cut>",
+                "22 to 24",
+                "100",
+                "50.0 /s",
+                "30.0 /s",
+                "40",
+                "0",
+                "900 ms",
+                "900 ms",
+                "–",
+                "–",
+            ],
+            [
+                "mix, after <cut>",
+                "24 to 26",
+                "100",
+                "50.0 /s",
+                "50.0 /s",
+                "0",
+                "0",
+                "100 ms",
+                "100 ms",
+                "–",
+                "–",
+            ],
         ];
         assert_eq!(table.texts(), expected);
     }

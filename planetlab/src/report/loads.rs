@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use violet_results::access::Access;
 use violet_results::experiment::Experiment;
 use violet_results::reports::cost;
 use violet_results::reports::digest::{Kind, Load};
 use violet_results::result::Phase;
+use violet_results::spread::Spread;
 use violet_results::words;
 
 use super::conditions::named;
@@ -23,14 +25,16 @@ const ABOUT: &str = "Goodput is successful replies per second, as the median of 
                      the inventory gives it no time zone. CPU time, datagrams and bytes are those of all nodes.";
 
 /// The headings of [`figures`].
-pub const FIGURES: [&str; 10] = [
+pub const FIGURES: [&str; 12] = [
     "repeats",
     "requests",
     "measured for",
     "goodput",
     "failed",
-    "p50",
-    "p99",
+    "read p50",
+    "read p99",
+    "write p50",
+    "write p99",
     "CPU per answer",
     "datagrams per request",
     "bytes per request",
@@ -80,7 +84,7 @@ fn of_plan(plan: &str, all: &[Series]) -> Vec<Table> {
     }
     tables.extend(
         (!rows.is_empty()).then(|| Table {
-            title: format!("Loads of {plan}"),
+            title: format!("Loads of the plan {plan}"),
             about: ABOUT.to_owned(),
             head: ["load", "from"].into_iter().chain(FIGURES).map(str::to_owned).collect(),
             rows: rows
@@ -98,10 +102,17 @@ fn heat_map(title: String, Series { slots, .. }: &Series) -> Table {
     let p99 = |load: &Load| load.latency(None, Kind::Corrected).ms(99.0);
     let worst = slots.values().map(p99).fold(f64::MIN_POSITIVE, f64::max);
     let cell = |load: &Load| {
-        let [_, requests, _, goodput, failed, _, tail, ..] = figures(load);
+        let [_, requests, _, goodput, failed, ..] = figures(load);
+        let tail = |&part: &Access| {
+            format!(
+                " · {} {}",
+                part.figure("p99"),
+                load.latency_of(part, Kind::Corrected).text(99.0, words::latency)
+            )
+        };
         let failures = if failed.is_bad { format!(" · {} failed", failed.text) } else { String::new() };
         Cell {
-            text: format!("{} · p99 {}{failures}", goodput.text, tail.text),
+            text: format!("{}{}{failures}", goodput.text, load.parts().iter().map(tail).collect::<String>()),
             more: format!("{} requests", requests.text),
             heat: Some(p99(load) / worst),
             is_bad: false,
@@ -130,14 +141,18 @@ fn slot_name((origin, hour): &(String, u32)) -> String {
 /// The cells of a load. A star refers to the [`footnote`].
 pub fn figures(load: &Load) -> [Cell; FIGURES.len()] {
     let (counts, [cpu, _, datagrams, bytes, _]) = (load.counts(), cost::row(load));
+    let [reads, writes] = [Access::Reads, Access::Writes].map(|part| load.latency_of(part, Kind::Corrected));
+    let percentile = |latency: &Spread, at| Cell::text(latency.text(at, words::latency));
     [
         Cell::text(load.phases.len().to_string()),
         Cell::text(words::count(counts.sent)),
         Cell::text(words::seconds(load.phases.iter().map(|phase| phase.window_seconds).sum())),
         Cell::text(goodput(load) + if caveats(load).is_empty() { "" } else { " *" }),
         Cell::text(words::percent(counts.failure_share())).bad_if(0.0 < counts.failure_share()),
-        Cell::text(percentile(load, 50.0)),
-        Cell::text(percentile(load, 99.0)),
+        percentile(&reads, 50.0),
+        percentile(&reads, 99.0),
+        percentile(&writes, 50.0),
+        percentile(&writes, 99.0),
         Cell::text(cpu),
         Cell::text(datagrams),
         Cell::text(bytes),
@@ -147,11 +162,6 @@ pub fn figures(load: &Load) -> [Cell; FIGURES.len()] {
 /// The median goodput of a load's repeats.
 pub fn goodput(load: &Load) -> String {
     words::rate(load.rate(Phase::good_per_second))
-}
-
-/// A latency percentile of all requests, including those that timed out.
-pub fn percentile(load: &Load, percent: f64) -> String {
-    load.latency(None, Kind::Corrected).text(percent, words::latency)
 }
 
 /// The labels of a load's caveats, except the one that every closed loop has.
@@ -200,6 +210,6 @@ mod tests {
             tables[0].texts()[0][2..],
             ["20.0 /s · p99 20.0 ms", "15.0 /s · p99 20.0 ms · 25.0 % failed"]
         );
-        assert_eq!(tables[HEAT_MAPS_MAX].title, "Loads of grid");
+        assert_eq!(tables[HEAT_MAPS_MAX].title, "Loads of the plan grid");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use violet_results::reports::digest;
 use violet_results::words;
 
 use super::Sources;
@@ -143,7 +144,13 @@ fn plans(results: &[Measured]) -> Vec<Entry> {
             }
         }
         let values = values.into_iter().map(|(name, values)| (name.clone(), values.join(" or "))).collect();
-        (format!("Plan {plan}"), vec![size, settings(&values)])
+        (
+            format!("Plan {plan}"),
+            [size, settings(&values)]
+                .into_iter()
+                .chain(digest::failover(phases()).map(|how| format!("Failover was {how}")))
+                .collect(),
+        )
     };
     names.into_iter().map(entry).collect()
 }

@@ -18,6 +18,9 @@ pub fn of(sources: Sources, unreadable: Vec<String>) -> (Verdict, Vec<String>) {
     context.failures.extend(sources.latencies.iter().flat_map(Measurement::failures));
     for (name, setup) in sources.setups.iter().filter_map(|(name, setup)| Some((name, setup.as_ref()?))) {
         context.failures.extend(setup.timeline_failures.iter().map(|why| format!("{name}: timeline: {why}")));
+        context.failures.extend((!setup.open_timeline.is_empty()).then(|| {
+            format!("{name}: timeline: its faults are unknown until the run has ended and 'violet-testbed fetch {name}' gets them")
+        }));
     }
     let mut problems = context.failures.clone();
     problems.extend(add_hosts(sources, &mut context));

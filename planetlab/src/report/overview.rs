@@ -7,7 +7,7 @@ use violet_results::reports::digest;
 use violet_results::verdict::Tone;
 use violet_results::words;
 
-use super::loads::{caveats, goodput, percentile};
+use super::loads::{caveats, goodput};
 use super::results::{self, Measured};
 use super::{Sources, outcome};
 use crate::campaign::record::Run;
@@ -36,14 +36,16 @@ fn text(all: &[Measured]) -> String {
             let caveats = caveats(&load);
             let _ = writeln!(
                 text,
-                "  {}: {}, p50 {}, p99 {}, {} failed{}{caveats}",
+                "  {}: {}, {}, {} failed{}{caveats}",
                 load.name,
                 goodput(&load),
-                percentile(&load, 50.0),
-                percentile(&load, 99.0),
+                load.latency_text(),
                 words::percent(load.counts().failure_share()),
                 if caveats.is_empty() { "" } else { "; " },
             );
+        }
+        if let Some(how) = digest::failover(&measured.result.phases) {
+            let _ = writeln!(text, "  failover was {how}");
         }
         for check in measured.result.failed_checks() {
             let _ = writeln!(text, "  check failed: {}: {}", check.name, check.seen);
@@ -60,7 +62,10 @@ mod tests {
     #[test]
     fn failures_stand_beside_the_percentiles() {
         let good = text(&[sample("eu", 0, 20.0, 0)]);
-        assert_eq!(good, "fra (eu):\n  R16: 20.0 /s, p50 10.0 ms, p99 20.0 ms, 0 % failed\n");
+        assert_eq!(
+            good,
+            "fra (eu):\n  R16: 20.0 /s, p50 10.0 ms, p99 20.0 ms, 0 % failed\n  failover was off, so each retry went to the same server\n"
+        );
         let lossy = text(&[sample("eu", 0, 20.0, 50)]);
         assert!(lossy.contains("25.0 % failed"), "{lossy}");
     }

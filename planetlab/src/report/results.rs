@@ -38,6 +38,10 @@ pub struct Measured {
     pub faults: Vec<Event>,
     /// The start time of its sweep.
     pub sweep: Option<u64>,
+    /// The node setting that its sweep varies, as `name=value`.
+    pub variant: Option<String>,
+    /// Whether an entry of its timeline failed, or its effect is unknown.
+    pub has_failed_timeline: bool,
 }
 
 /// Reads the results of `runs`. Also returns a message for each that is missing or unreadable.
@@ -81,6 +85,7 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
     faults.extend(run.fault.clone());
     result.events.extend(faults.iter().cloned());
     result.events.sort_by(|a, b| a.at_seconds.total_cmp(&b.at_seconds));
+    result.mark_faults();
     let experiment = conditions::experiment(run, setup, &result);
     Measured {
         run: run.id.clone(),
@@ -100,6 +105,9 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
         is_excused,
         faults,
         sweep: run.sweep,
+        variant: run.variant.clone(),
+        has_failed_timeline: setup
+            .is_some_and(|it| !it.timeline_failures.is_empty() || !it.open_timeline.is_empty()),
         result,
     }
 }
@@ -109,12 +117,9 @@ fn measured(run: &Run, from: &From, setup: Option<&Setup>, mut result: RunResult
 fn excuse_stopped_nodes(result: &mut RunResult, run: &Run, setup: &Setup) -> bool {
     let stopped = run.servers.iter().filter(|server| setup.stopped.contains(&server.name));
     let stopped: Vec<String> = stopped.map(|server| server.address.to_string()).collect();
-    let is_explained = |check: &Check| {
-        let silent = check.seen.rsplit(": ").next().unwrap_or_default();
-        check.name == Check::STILL_ANSWER
-            && silent.split(", ").all(|it| stopped.iter().any(|known| known == it))
-    };
-    result.checks.extract_if(.., |check| is_explained(check)).count() != 0
+    let silent = &result.silent_servers;
+    let is_explained = !silent.is_empty() && silent.iter().all(|server| stopped.contains(server));
+    result.checks.extract_if(.., |check| is_explained && check.name == Check::STILL_ANSWER).count() != 0
 }
 
 impl Measured {
@@ -142,6 +147,14 @@ impl Measured {
     /// The second of its run at which the first measured load began.
     pub fn first_load_seconds(&self) -> f64 {
         self.result.measured_phases().next().map_or(0.0, |load| load.at_seconds)
+    }
+
+    /// The result with the experiment's conditions as its settings, and with its times counted from the first measured load.
+    pub fn as_reported(&self) -> RunResult {
+        let (mut result, origin) = (self.result.clone(), self.first_load_seconds());
+        result.phases.iter_mut().for_each(|phase| phase.at_seconds -= origin);
+        result.events.iter_mut().for_each(|event| event.at_seconds -= origin);
+        RunResult { settings: self.experiment.conditions().clone(), ..result }
     }
 
     /// The time until its last load ended.
@@ -212,6 +225,8 @@ pub mod tests {
             experiment: Experiment::default(),
             faults: Vec::new(),
             sweep: None,
+            variant: None,
+            has_failed_timeline: false,
         }
     }
 
@@ -227,6 +242,7 @@ pub mod tests {
             agents: Default::default(),
             fault: None,
             sweep: measured.sweep,
+            variant: None,
         }
     }
 
@@ -235,16 +251,21 @@ pub mod tests {
         let run = run_of(&sample("eu", 1, 1.0, 0), Ending::Ended(1));
         let [stopped, other] = [0, 1].map(|index| &run.servers[index]);
         let setup = Setup { stopped: [stopped.name.clone()].into(), ..Setup::default() };
-        let passes = |silent: String| {
-            let seen = format!("1 of 3 servers do not answer in the Protobuf format: {silent}");
+        let passes = |silent: &[&Server]| {
+            let (seen, silent_servers) =
+                (String::new(), silent.iter().map(|it| it.address.to_string()).collect());
             let checks = vec![Check { name: Check::STILL_ANSWER.to_owned(), passed: Some(false), seen }];
-            let measured =
-                measured(&run, &run.from[0], Some(&setup), RunResult { checks, ..fake::result(Vec::new()) });
+            let measured = measured(
+                &run,
+                &run.from[0],
+                Some(&setup),
+                RunResult { checks, silent_servers, ..fake::result(Vec::new()) },
+            );
             assert_eq!(measured.is_excused, measured.result.has_passed());
             measured.is_excused
         };
-        assert!(passes(stopped.address.to_string()));
-        assert!(!passes(format!("{}, {}", stopped.address, other.address)));
+        assert!(passes(&[stopped]));
+        assert!(!passes(&[stopped, other]));
     }
 
     #[test]

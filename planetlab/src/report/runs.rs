@@ -2,7 +2,7 @@
 //! distribution, in the test client's charts.
 
 use violet_results::reports::run_charts;
-use violet_results::result::{Event, Phase, RunResult};
+use violet_results::result::{Event, RunResult};
 
 use super::conditions::named;
 use super::results::Measured;
@@ -12,10 +12,14 @@ use super::{Charted, faults};
 /// The most runs that are charted. `report --run` selects others.
 const CHARTED_MAX: usize = 12;
 
-/// The sections, in the order of their runs. Sweeps have their own.
+/// The sections, in the order of their runs. A sweep's runs have one only if they had faults.
 pub fn sections(results: &[Measured]) -> Vec<Charted> {
     let mut latest: Vec<&Measured> = Vec::new();
-    for measured in results.iter().rev().filter(|it| it.sweep.is_none() && !it.result.phases.is_empty()) {
+    for measured in results
+        .iter()
+        .rev()
+        .filter(|it| (it.sweep.is_none() || !it.faults.is_empty()) && !it.result.phases.is_empty())
+    {
         let is_repeat = |later: &&Measured| {
             (&later.plan, &later.experiment, &later.from.name)
                 == (&measured.plan, &measured.experiment, &measured.from.name)
@@ -57,20 +61,17 @@ fn section(name: String, measured: &Measured) -> Charted {
 
 /// The result with its times counted from the first measured load. A preload would only stretch the scale of the rates.
 fn from_first_load(measured: &Measured) -> RunResult {
-    let origin = measured.first_load_seconds();
-    let phases = measured
-        .result
-        .measured_phases()
-        .map(|it| Phase { at_seconds: it.at_seconds - origin, ..it.clone() });
-    let events = measured.result.events.iter().filter_map(|event| {
-        let (from, until) = (event.at_seconds - origin, event.at_seconds + event.for_seconds - origin);
+    let result = measured.as_reported();
+    let phases = result.measured_phases().cloned();
+    let events = result.events.iter().filter_map(|event| {
+        let (from, until) = (event.at_seconds, event.at_seconds + event.for_seconds);
         (0.0 <= until).then(|| Event {
             at_seconds: from.max(0.0),
             for_seconds: until - from.max(0.0),
             ..event.clone()
         })
     });
-    RunResult { phases: phases.collect(), events: events.collect(), ..measured.result.clone() }
+    RunResult { phases: phases.collect(), events: events.collect(), ..result.clone() }
 }
 
 #[cfg(test)]

@@ -26,10 +26,16 @@ pub fn sections(results: &[Measured]) -> Vec<Charted> {
         for load in digest::loads(&measured.result).into_iter().filter(is_measured) {
             // A lost host changes the client or server count, and with it the load's name.
             let name = if is_whole(measured) { &load.name } else { load.group };
-            let name = format!("{}, {name}, from {}", measured.plan, measured.origin());
+            let variant = measured.variant.as_ref().map_or(String::new(), |it| format!(", {it}"));
+            let name = format!("{}, {name}{variant}, from {}", measured.plan, measured.origin());
             sections.entry((Reverse(started), name)).or_default().push((measured, load));
         }
     }
+    // The comparison of the variants already has all figures of a single size.
+    sections.retain(|_, rows| {
+        rows[0].0.variant.is_none() || rows.iter().any(|(it, _)| it.servers.len() != rows[0].0.servers.len())
+    });
+    sections.values_mut().for_each(|rows| rows.sort_by_key(|(measured, _)| measured.servers.len()));
     let experiments: Vec<_> = sections
         .values()
         .map(|rows| (&rows[0].0.plan, rows[0].0.experiment.clone().without(HOSTS)))
@@ -41,11 +47,13 @@ pub fn sections(results: &[Measured]) -> Vec<Charted> {
     each.collect()
 }
 
-/// Whether a run ended with all its nodes and load hosts.
-fn is_whole(measured: &Measured) -> bool {
+/// Whether a run ended with all its load hosts, with the nodes that no fault has stopped, and with all its faults.
+pub fn is_whole(measured: &Measured) -> bool {
     measured.result.incomplete.is_none()
         && !measured.has_lost_node
-        && measured.result.phases.iter().all(|phase| measured.servers.len() <= phase.servers)
+        && (!measured.faults.is_empty()
+            || measured.result.phases.iter().all(|phase| measured.servers.len() <= phase.servers))
+        && !measured.has_failed_timeline
 }
 
 fn section(name: &str, sweep: &str, rows: &[Row]) -> Charted {

@@ -33,11 +33,19 @@ impl<'a> Commands<'a> {
     }
 
     /// Fills in a plan's `NAME` and `SECONDS` and runs it as a user would, so that the report has its result.
-    pub fn run_plan(&self, name: &str, template: &str, seconds: u32, from: &Node) -> Result<()> {
+    pub fn run_plan(
+        &self,
+        name: &str,
+        template: &str,
+        seconds: u32,
+        from: &Node,
+        timeline: &[String],
+    ) -> Result<()> {
         let name = if self.trial.is_strict { format!("strict-{name}") } else { name.to_owned() };
         let plan = self.trial.dir.join(format!("{name}.toml"));
         fs::write(&plan, template.replace("NAME", &name).replace("SECONDS", &seconds.to_string()))?;
-        self.testbed(&name, &["run", &path(&plan), "--from", &from.name])
+        let timeline: Vec<&str> = timeline.iter().flat_map(|entry| ["--timeline", entry]).collect();
+        self.testbed(&name, &[&["run", &path(&plan), "--from", &from.name], &timeline[..]].concat())
     }
 
     /// Stores a data set from a host, and returns the error of each write that failed.

@@ -1,6 +1,4 @@
 //! The trial's faults. Each is injected into a running test plan, which records it like a user's.
-//!
-//! The test client's progress lines tell when its load begins, so a slow start does not shorten the baseline.
 
 use std::time::Duration;
 use std::{fs, thread};
@@ -9,16 +7,15 @@ use anyhow::{Result, bail};
 
 use super::Node;
 use super::commands::Commands;
-use crate::campaign::faults;
 use crate::campaign::record::Run;
+use crate::campaign::{LOAD_START_FILE, faults};
 use crate::latency::dataset::Dataset;
 use crate::latency::record::LARGE_BYTES;
+use crate::when::now_precisely;
 
 const PLAN: &str = include_str!("plans/fault.toml");
-/// The step of [`PLAN`] that the fault falls into.
-const LOAD_STEP: &str = "through the fault";
 /// How long the load runs before the fault, to give the chart a baseline.
-const LEAD: Duration = Duration::from_secs(10);
+const LEAD_SECONDS: u64 = 10;
 /// The polling interval for the start of the load.
 const POLL: Duration = Duration::from_millis(100);
 /// The link settings of [`Fault::bad_node`].
@@ -94,42 +91,38 @@ impl Fault {
     pub fn run(&self, commands: &Commands) -> Result<()> {
         let (nodes, dir) = (&commands.world.nodes, &commands.trial.dir);
         let from = nodes.iter().find(|node| !self.victims.contains(node)).unwrap_or(&nodes[0]);
+        let run = |timeline: &[String]| commands.run_plan(self.plan, PLAN, self.load_seconds, from, timeline);
+        let dataset = match &self.action {
+            Action::Network { begin, seconds, end } => {
+                return run(&[
+                    format!("{LEAD_SECONDS}s {begin}"),
+                    format!("{}s {end}", LEAD_SECONDS + seconds),
+                ]);
+            }
+            Action::Burst(dataset) => dataset,
+        };
         let previous = Run::load_all(dir)?.pop().map(|run| run.id);
-        let (ran, injected) = thread::scope(|scope| {
-            let load = scope.spawn(|| commands.run_plan(self.plan, PLAN, self.load_seconds, from));
-            let begun = wait_for_load(commands, from, previous.as_ref(), || load.is_finished());
-            let injected = begun.and_then(|()| self.inject(commands));
-            (load.join().expect("running a command does not panic"), injected)
-        });
-        ran.and(injected)
+        thread::scope(|scope| {
+            let load = scope.spawn(|| run(&[]));
+            let due = await_burst(commands, from, previous.as_ref(), || load.is_finished());
+            let stored = due.and_then(|()| self.store(commands, dataset));
+            load.join().expect("running a command does not panic").and(stored)
+        })
     }
 
-    /// Waits for [`LEAD`], and injects the fault.
-    fn inject(&self, commands: &Commands) -> Result<()> {
-        thread::sleep(LEAD);
-        match &self.action {
-            Action::Network { begin, seconds, end } => {
-                commands.control(begin)?;
-                thread::sleep(Duration::from_secs(*seconds));
-                commands.control(end)
-            }
-            Action::Burst(dataset) => {
-                let (Dataset { keys, value_bytes, at_once, .. }, host) = (dataset, &self.victims[0]);
-                let name = format!(
-                    "{keys} sets of {} kB from {}, {at_once} at a time",
-                    value_bytes / 1_000,
-                    host.name
-                );
-                let failures = faults::during(&commands.trial.dir, &name, || commands.store(host, dataset))?;
-                println!("  {name}: {} succeeded", keys - failures.len());
-                Ok(())
-            }
-        }
+    /// Writes the data set of a burst, as a fault of the open run.
+    fn store(&self, commands: &Commands, dataset: &Dataset) -> Result<()> {
+        let (Dataset { keys, value_bytes, at_once, .. }, host) = (dataset, &self.victims[0]);
+        let name =
+            format!("{keys} sets of {} kB from {}, {at_once} at a time", value_bytes / 1_000, host.name);
+        let failures = faults::during(&commands.trial.dir, &name, || commands.store(host, dataset))?;
+        println!("  {name}: {} succeeded", keys - failures.len());
+        Ok(())
     }
 }
 
-/// Waits until the run after `previous` begins its load.
-fn wait_for_load(
+/// Waits until the load of the run after `previous` has had its lead. A timeline has no command for a burst.
+fn await_burst(
     commands: &Commands,
     from: &Node,
     previous: Option<&String>,
@@ -137,8 +130,9 @@ fn wait_for_load(
 ) -> Result<()> {
     while !has_ended() {
         if let Some(run) = Run::load_all(&commands.trial.dir)?.pop().filter(|run| Some(&run.id) != previous) {
-            let progress = fs::read_to_string(run.folder(&commands.trial.host_dir(from)).join("out"));
-            if progress.is_ok_and(|progress| progress.contains(LOAD_STEP)) {
+            let start = fs::read_to_string(run.folder(&commands.trial.host_dir(from)).join(LOAD_START_FILE));
+            let start = start.ok().and_then(|text| text.trim().parse::<f64>().ok());
+            if start.is_some_and(|start| start + LEAD_SECONDS as f64 <= now_precisely()) {
                 return Ok(());
             }
         }
@@ -159,11 +153,6 @@ fn area_to_cut(nodes: &[Node]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_plan_has_the_step_that_is_awaited() {
-        assert!(PLAN.contains(&format!("name = \"{LOAD_STEP}\"")));
-    }
 
     #[test]
     fn some_area_is_isolated_wherever_most_nodes_stay_together() {

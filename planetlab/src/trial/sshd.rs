@@ -74,7 +74,7 @@ impl Servers {
         let config = dir.join(format!("{}.conf", node.name));
         let mut text = format!(
             "ListenAddress {}:22\nHostKey {}\nAuthorizedKeysFile {}\nPidFile none\nUsePAM no\nStrictModes no\n\
-             PasswordAuthentication no\nPermitRootLogin prohibit-password\nMaxStartups 100\nUseDNS no\n\
+             PasswordAuthentication no\nPermitRootLogin prohibit-password\nUseDNS no\n\
              Subsystem sftp internal-sftp\nSetEnv HOME={}\n",
             node.address,
             host_key.display(),

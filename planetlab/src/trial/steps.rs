@@ -184,7 +184,7 @@ impl Steps<'_> {
             commands.execute("conformance", &client, &["check", "--servers", &servers, "--stages", STAGES])
         });
         self.load("S/R grid", || {
-            commands.run_plan("grid", include_str!("plans/grid.toml"), trial.seconds, &world.nodes[0])
+            commands.run_plan("grid", include_str!("plans/grid.toml"), trial.seconds, &world.nodes[0], &[])
         });
         self.load("latency by operation", || commands.testbed("latency", &["latency"]));
     }

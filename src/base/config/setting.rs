@@ -34,6 +34,8 @@ impl Setting {
     pub fn described_default(&self) -> &'static str {
         match self.name {
             "durability" => "sync, or buffered with backups",
+            "consistency" => "available, or strict with backups",
+            "minority-items" => "refuse, or serve in a cache",
             _ => self.default,
         }
     }

@@ -12,6 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use violet_wire::item::{CONFLICT, Command, Expiry, NAME_BYTES_MAX, Reply, Verb, number_of};
 use violet_wire::{Status, Value};
 
+/// The nodes' estimates of the time differ slightly, which must not round a fresh TTL up by a second.
+const TTL_SLACK_MS: u64 = 50;
+
 /// The longest opaque token, with its flag.
 const OPAQUE_BYTES_MAX: usize = 32;
 
@@ -298,7 +301,7 @@ fn push_flags(verb: Verb, arguments: &[u8], Outcome { status, reply }: &Outcome<
             }
             _ if stores(verb) => continue,
             b't' if reply.ttl_ms == 0 => Err([&b"t-1"[..], b"", b""]),
-            b't' => Ok(reply.ttl_ms.div_ceil(1_000)),
+            b't' => Ok(reply.ttl_ms.saturating_sub(TTL_SLACK_MS).div_ceil(1_000).max(1)),
             _ if verb.counts() => continue,
             b'f' => Ok((reply.value.version as u32).into()),
             b's' => Ok(reply.value.bytes.len() as u64),

@@ -232,7 +232,8 @@ fn a_request_is_dropped_after_eight_forwards() {
 fn a_write_that_returns_to_its_front_end_is_answered() {
     for (is_injected, expected) in [(false, (Some(Status::Success), 0)), (true, (None, 1))] {
         let bugs = Bugs { replies_to_self_are_sent: is_injected, ..Bugs::default() };
-        let mut cluster = Cluster::with_bugs(2, &[], bugs);
+        // No chain takes four replicas, so the coordinator replies.
+        let mut cluster = Cluster::with_bugs(4, &[("replicas", "4")], bugs);
         let (datagram, front_end) = (&put(0, cluster.key_coordinated_by(1)), cluster.node(0).me());
         let client = ClientAddress { address: CLIENT, needs_proxy: true, asked: OwnAddress::default() };
         let forward =

@@ -4,6 +4,7 @@ mod access_tests;
 mod apart_tests;
 mod backup_tests;
 mod bad_node_tests;
+mod clock_tests;
 mod cold_tests;
 mod damage_tests;
 mod deleted_key_tests;

@@ -293,6 +293,7 @@ fn engine_config(plan: &GridPlan, cell: Cell, clients: usize, thread: usize) -> 
         window: Some(plan.window),
         overload_restarts_max: u32::MAX,
         redraw_server: cell.asked != Asked::First,
+        fails_over: false,
         batch: 1,
         plain_sockets: None,
         ids: crate::load::IdKind::Course,

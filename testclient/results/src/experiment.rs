@@ -12,7 +12,10 @@ pub struct Experiment(BTreeMap<String, String>);
 impl Experiment {
     /// A run's plan, settings and test client version.
     pub fn of(result: &RunResult) -> Self {
-        Self(result.settings.clone()).with("plan", &result.name).with("test client", &result.version)
+        let settings = result.settings.iter().filter(|(_, value)| !value.is_empty());
+        Self(settings.map(|(name, value)| (name.clone(), value.clone())).collect())
+            .with("plan", &result.name)
+            .with("test client", &result.version)
     }
 
     /// Adds the parameters of one of the run's loads.
@@ -44,6 +47,11 @@ impl Experiment {
         self
     }
 
+    /// All conditions, by name.
+    pub fn conditions(&self) -> &BTreeMap<String, String> {
+        &self.0
+    }
+
     /// The value of a condition, if it was recorded.
     pub fn value(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
@@ -60,7 +68,7 @@ impl Experiment {
         let names: BTreeSet<String> = others.into_iter().flat_map(|other| self.differences(other)).collect();
         let condition = |name: &String| match self.value(name) {
             Some(value) => format!("{name}={value}"),
-            None => format!("{name} unset"),
+            None => format!("{name}=default"),
         };
         names.iter().map(condition).collect::<Vec<_>>().join(", ")
     }
@@ -84,6 +92,6 @@ mod tests {
         assert_eq!(label(|result| result.version = "2".into()), "test client=2");
         assert_eq!(label(|result| result.settings = [("keys".into(), "5".into())].into()), "keys=5");
         assert_eq!(label(|result| result.phases[0] = fake::phase(100.1, 1, 0)), "timing=100.1/s constant");
-        assert_eq!(base.label([&base.clone().with("write-rule", "one")]), "write-rule unset");
+        assert_eq!(base.label([&base.clone().with("write-rule", "one")]), "write-rule=default");
     }
 }

@@ -43,6 +43,8 @@ pub fn phase(rate: f64, good: u64, failed: u64) -> Phase {
         timing: Loop::Open { rate, arrivals: Arrivals::Constant },
         servers: 3,
         batch: 1,
+        fails_over: false,
+        faulty_seconds: Vec::new(),
         datagrams_sent: Some(counts.datagrams),
         counts,
         in_window: None,

@@ -6,10 +6,12 @@
 #[macro_use]
 mod terminal;
 
+pub mod access;
 pub mod cell;
 pub mod escape;
 pub mod experiment;
 pub mod fake;
+pub mod faults;
 pub mod findings;
 pub mod packed;
 pub mod page;

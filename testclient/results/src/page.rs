@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::escape;
 
-const STYLE: &str = include_str!("page.css");
+pub(crate) const STYLE: &str = include_str!("page.css");
 
 /// The parts of an HTML page other than its body.
 #[derive(Clone, Copy, Debug, Default)]

@@ -4,7 +4,7 @@
 //! up. Even one that keeps up has requests in flight when the window ends. The allowance for them derives from the
 //! second with the lowest latency, because a growing queue inflates all the others.
 
-use crate::result::{Arrivals, Loop, Phase};
+use crate::result::{Arrivals, Loop, Phase, Second};
 
 /// The fraction of the target rate that counts as reaching it.
 const REACHED_SHARE: f64 = 0.99;
@@ -37,7 +37,8 @@ impl Phase {
         count as f64 / self.window_seconds.max(f64::MIN_POSITIVE)
     }
 
-    /// Whether an open loop's target rate was both offered and answered correctly. Always true for a closed loop.
+    /// Whether an open loop's target rate was both offered and answered correctly, outside injected faults. Always true
+    /// for a closed loop.
     pub fn is_rate_reached(&self) -> bool {
         let Loop::Open { rate, arrivals } = self.timing else { return true };
         let due = rate * self.window_seconds;
@@ -46,6 +47,15 @@ impl Phase {
             Arrivals::Poisson => SIGMAS * due.sqrt(),
         };
         let offered = self.counts.offered as f64;
+        if !self.faulty_seconds.is_empty() && !self.seconds_by_start.is_empty() {
+            let is_calm =
+                |second: &&Second| !self.faulty_seconds.iter().any(|span| span.contains(&second.at));
+            let sum = |count: fn(&Second) -> u64| {
+                self.seconds_by_start.iter().filter(is_calm).map(count).sum::<u64>() as f64
+            };
+            return REACHED_SHARE * due - chance <= offered
+                && REACHED_SHARE * sum(|it| it.offered) <= sum(|it| it.good);
+        }
         let good = self.counts.good as f64;
         let inside = self.in_window.map_or(good, |inside| inside.good as f64 + self.under_way(rate));
         REACHED_SHARE * due - chance <= offered && REACHED_SHARE * offered <= good.min(inside)

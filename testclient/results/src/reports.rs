@@ -18,7 +18,10 @@ mod servers;
 mod text;
 pub mod thresholds;
 
-pub use html::{STYLE as CHART_STYLE, Trace, memory_charts, run_charts, scaling_charts};
+pub use html::{
+    SERIES as CHART_SERIES, STYLE as CHART_STYLE, Trace, memory_charts, run_charts, scaling_charts,
+    variant_charts, write_charts,
+};
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -54,9 +57,12 @@ pub struct Outputs {
     /// Writes Markdown, for a pull request.
     #[arg(long, value_name = "FILE")]
     pub markdown: Option<PathBuf>,
-    /// Writes phases.csv, seconds.csv, operations.csv and events.csv into this directory.
+    /// Writes phases.csv, seconds.csv, operations.csv, events.csv and settings.csv into this directory.
     #[arg(long, value_name = "DIR")]
     pub csv: Option<PathBuf>,
+    /// Writes each chart of the HTML report as an SVG file into this directory.
+    #[arg(long, value_name = "DIR")]
+    pub svg: Option<PathBuf>,
     /// Writes an interval log for HdrHistogram's tools.
     #[arg(long, value_name = "FILE")]
     pub hdr_log: Option<PathBuf>,
@@ -70,7 +76,8 @@ impl Outputs {
     pub fn check(&self) -> Result<()> {
         check_writable([&self.html, &self.markdown, &self.hdr_log].into_iter().flatten())?;
         let made = self.csv.as_ref().map_or(Ok(()), fs::create_dir_all);
-        made.context("cannot write to the --csv directory")
+        made.context("cannot write to the --csv directory")?;
+        self.svg.as_ref().map_or(Ok(()), fs::create_dir_all).context("cannot write to the --svg directory")
     }
 }
 
@@ -101,7 +108,7 @@ pub struct CompareArguments {
 /// If a threshold is invalid, or a file cannot be read or written.
 pub fn report(arguments: &ReportArguments) -> Result<bool> {
     let thresholds = thresholds::parse_all(&arguments.thresholds)?;
-    let Outputs { html, markdown, csv, hdr_log } = arguments.outputs.clone();
+    let Outputs { html, markdown, csv, hdr_log, .. } = arguments.outputs.clone();
     let tables = csv.iter().flat_map(|directory| csv::FILES.map(|name| directory.join(name)));
     protect_inputs(&arguments.results, [html, markdown, hdr_log].into_iter().flatten().chain(tables))?;
     let mut results = read_all(&arguments.results)?;
@@ -131,6 +138,9 @@ pub fn write(outputs: &Outputs, results: &[(String, RunResult)]) -> Result<()> {
     }
     if let Some(path) = &outputs.csv {
         csv::write(path, results)?;
+    }
+    if let Some(path) = &outputs.svg {
+        write_charts(path, &html::page(results))?;
     }
     if let Some(path) = &outputs.hdr_log {
         let [(_, result)] = results else {

@@ -9,6 +9,7 @@
 //! Deliberately not here: judgement (thresholds, comparisons) and drawing.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -66,6 +67,9 @@ pub struct RunResult {
     /// Checks that affect neither the verdict nor the exit code.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advice: Vec<Check>,
+    /// The servers for whose silence the check [`Check::STILL_ANSWER`] has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_servers: Vec<String>,
     /// Why the run ended early, if it did. Such a result is never compared or called passed.
     pub incomplete: Option<String>,
 }
@@ -147,6 +151,12 @@ pub struct Phase {
     /// The most requests per datagram; 1 means no batching.
     #[serde(default = "one")]
     pub batch: usize,
+    /// Whether retries went to another server, and silent servers were avoided.
+    #[serde(default)]
+    pub fails_over: bool,
+    /// The seconds of the phase that an injected fault has reached; see [`RunResult::mark_faults`].
+    #[serde(skip)]
+    pub faulty_seconds: Vec<Range<u64>>,
     /// The datagrams actually sent, whereas [`Counts::datagrams`] counts each request of a batch. `None` in older
     /// files.
     #[serde(default)]
@@ -293,6 +303,21 @@ pub struct Second {
     pub p99_ms: f64,
     /// The longest time from a request's scheduled start to its reply or final timeout.
     pub max_ms: f64,
+    /// The percentiles of the GETs alone. Zero without any, and in older files.
+    #[serde(default)]
+    pub reads: Percentiles,
+    /// The percentiles of the PUTs and REMOVEs alone.
+    #[serde(default)]
+    pub writes: Percentiles,
+}
+
+/// The latency of some of a second's requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Percentiles {
+    /// The median.
+    pub p50_ms: f64,
+    /// The 99th percentile.
+    pub p99_ms: f64,
 }
 
 /// The statistics of the requests sent to one server.

@@ -37,7 +37,7 @@ pub fn read(path: &Path) -> Result<RunResult, String> {
     let text = text::read(path, bytes_max).map_err(|why| format!("cannot read {why}"))?;
     let of_json = |error: serde_json::Error| format!("{}: {error}", path.display());
     let head: Head = serde_json::from_str(&text).map_err(of_json)?;
-    let result = match head.layout {
+    let mut result: RunResult = match head.layout {
         Some(LAYOUT) => serde_json::from_str(&text).map_err(of_json)?,
         None if head.stages.is_some() => legacy::check(&text).map_err(of_json)?,
         None if head.seconds_per_cell.is_some() => legacy::grid(&text).map_err(of_json)?,
@@ -55,6 +55,7 @@ pub fn read(path: &Path) -> Result<RunResult, String> {
             ));
         }
     };
+    result.mark_faults();
     match result.phases.iter().find(|phase| !(phase.window_seconds.is_finite() && 0.0 < phase.window_seconds))
     {
         Some(phase) => Err(format!(

@@ -1,9 +1,9 @@
-//! `bench --goals`: Violet's speed goals, against Redis, Valkey, memcached and etcd.
+//! `bench`: Violet's speed goals, against Redis, Valkey, memcached and etcd.
 //!
 //! [`rows`] lists the figures, [`runner`] starts fresh servers for each and takes [`sample`]s, [`outcome`] reduces
 //! those to a verdict, [`noise`] repeats disturbed rows, and [`report`] formats them. [`storage`] measures the rows that depend on the disk,
 //! [`scale`] those of large clusters, [`course`] those on the course's network, [`strict`] those of strict mode,
-//! [`clients`] those of applications' loads, [`bulk`] those that pass over all keys, and [`steady`] those that look for stalls.
+//! [`clients`] those of applications' loads, [`one_node`] those of bursts and lone requests, [`bulk`] those that pass over all keys, and [`steady`] those that look for stalls.
 //! See "Speed goals" in `docs/benchmark-method.md`.
 
 mod bulk;
@@ -11,6 +11,7 @@ mod clients;
 mod course;
 mod flood;
 mod noise;
+mod one_node;
 mod outcome;
 mod report;
 mod rows;
@@ -37,7 +38,7 @@ use violet_measure::report::Preamble;
 /// # Errors
 /// If the arguments are invalid or the results cannot be written.
 pub fn run(arguments: &BenchArguments) -> Result<bool> {
-    let rows = rows::select(&arguments.only)?;
+    let rows = rows::select(arguments)?;
     if arguments.list {
         rows.iter().for_each(|row| println!("{:<26}{}", row.name, row.what));
         return Ok(true);

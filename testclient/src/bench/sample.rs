@@ -25,23 +25,6 @@ pub struct Sample<K, C> {
 }
 
 impl<K, C> Sample<K, C> {
-    #[cfg(test)]
-    pub fn of_rate(key: K, answered_per_second: f64, costs: C) -> Self {
-        let (cpu_us_per_request, p50_us, p99_us, lost, wrong, refused) = (1.0, 1.0, 1.0, 0, 0, 0);
-        Self {
-            key,
-            round: 1,
-            answered_per_second,
-            cpu_us_per_request,
-            costs,
-            p50_us,
-            p99_us,
-            lost,
-            wrong,
-            refused,
-        }
-    }
-
     /// `cpu_us` is the servers' CPU time during `time`.
     pub fn new(key: K, round: u32, tally: &Tally, time: Duration, cpu_us: f64, costs: C) -> Self {
         let us = |quantile| tally.latency.value_at_quantile(quantile) as f64 / 1e3;

@@ -8,9 +8,9 @@ use violet_results::words::per_second;
 use super::change::Change;
 use super::groups::{self, Group};
 use super::input::Input;
-use super::noise;
 use super::record::{LoadRecord, Meta};
 use super::stacks::Stacks;
+use super::{conditions, noise};
 
 /// Two profiles of the same load.
 pub struct Comparison<'a> {
@@ -24,8 +24,8 @@ pub struct Comparison<'a> {
     pub cpu: Option<Change>,
     /// The name of the closed-loop load and the change of its rate, if that was measured.
     pub throughput: Option<(String, Change)>,
-    /// Whether a side missed its offered rate, so that the two did different work.
-    pub has_missed_rate: bool,
+    /// Why the two sides did different work, if they did. No change then gets a verdict.
+    pub obstacle: Option<String>,
 }
 
 impl<'a> Comparison<'a> {
@@ -43,7 +43,8 @@ impl<'a> Comparison<'a> {
             first.name,
             second.name
         );
-        let is_timed = pair.iter().all(|input| input.cpu_us_per_request.is_some());
+        let obstacle = conditions::obstacle(pair);
+        let is_timed = obstacle.is_none() && pair.iter().all(|input| input.cpu_us_per_request.is_some());
         let [before, after] = pair.each_ref().map(|input| Side {
             input,
             stacks: &input.stacks,
@@ -54,14 +55,17 @@ impl<'a> Comparison<'a> {
             before,
             after,
             is_timed,
-            cpu: metas.and_then(|(old, new)| Change::of_cpu(old, new)),
+            cpu: metas.filter(|_| is_timed).and_then(|(old, new)| Change::of_cpu(old, new)),
             throughput: metas.and_then(|(old, new)| Change::of_throughput(old, new)),
-            has_missed_rate: pair.iter().flat_map(|it| &it.meta).any(|meta| !meta.result.offered_was_reached),
+            obstacle,
         })
     }
 
     /// The verdict on a group or frame, from its samples before and after. See [`noise::of_part`] for `hidden`.
     pub fn verdict(&self, samples: [u64; 2], hidden: [u64; 2]) -> &'static str {
+        if self.obstacle.is_some() {
+            return noise::UNKNOWN;
+        }
         let ratio = self.after.total / self.before.total;
         let ratios = self.cpu.as_ref().map_or(ratio..=ratio, |cpu| cpu.range.clone());
         noise::verdict(
@@ -74,15 +78,16 @@ impl<'a> Comparison<'a> {
     pub fn findings(&self) -> Vec<String> {
         let (old, new) = (self.before.total, self.after.total);
         let total = format!("CPU time per request: {old:.1} to {new:.1} us");
-        let cpu = match &self.cpu {
+        let cpu = match (&self.obstacle, &self.cpu) {
+            (Some(why), _) => format!(
+                "CPU time is not comparable, because {why}. The tables show only shares. Profile both sides at one fixed \
+                 rate that the nodes keep up with."
+            ),
             _ if !self.is_timed => {
                 "Only shares are compared, because a profile was idle or lacks its .costs.json.".to_owned()
             }
-            _ if self.has_missed_rate => {
-                format!("{total}, not comparable: the offered rate was not reached. Lower --rate.")
-            }
-            Some(cpu) => format!("{total}, {cpu}. {}", cpu.evidence()),
-            None => format!("{total}, {:+.1} %.", 100.0 * (new / old - 1.0)),
+            (_, Some(cpu)) => format!("{total}, {cpu}. {}", cpu.evidence()),
+            (_, None) => format!("{total}, {:+.1} %.", 100.0 * (new / old - 1.0)),
         };
         let throughput = self.throughput.iter().map(|(load, rate)| {
             let (old, new) = (per_second(rate.before), per_second(rate.after));

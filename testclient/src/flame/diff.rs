@@ -11,7 +11,7 @@ use super::change::Change;
 use super::comparison::Comparison;
 use super::groups::Group;
 use super::stacks::Weight;
-use super::{differential, input, warnings};
+use super::{conditions, differential, input, warnings};
 use violet_results::escape::{markdown, markdown_code};
 use violet_results::table::Table;
 
@@ -75,6 +75,9 @@ pub fn write(comparison: &Comparison, folder: &Path) -> Result<String> {
 fn tables(comparison: &Comparison) -> String {
     let (before, after) = (comparison.before.input, comparison.after.input);
     let mut text = format!("# {} to {}\n\n", markdown(&before.name), markdown(&after.name));
+    text.extend(
+        before.costs.as_ref().zip(after.costs.as_ref()).map(|(old, new)| conditions::changes(old, new)),
+    );
     for (what, input) in [("Before", before), ("After", after)] {
         text += &format!("{what}: {}", input.about);
         text.extend(input.warnings().iter().map(|warning| format!(" **{}**", markdown(warning))));
@@ -87,7 +90,7 @@ fn tables(comparison: &Comparison) -> String {
          unknown; compare two profiles of one configuration to see it."
     };
     text.extend(comparison.findings().iter().map(|finding| markdown(finding) + "\n\n"));
-    text += &format!("{noise}\n\n");
+    text.extend(comparison.obstacle.is_none().then(|| format!("{noise}\n\n")));
     // Groups are defined by module paths.
     if !before.is_graph && !after.is_graph {
         text += &format!("## Groups\n\n{}\n\n", group_table(comparison).text());

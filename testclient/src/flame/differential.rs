@@ -9,9 +9,9 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::comparison::{Comparison, Side};
-use super::noise::NOISE;
+use super::noise::{NOISE, UNKNOWN};
 use super::picture;
-use super::stacks::Stacks;
+use super::stacks::{Stacks, Weight};
 use super::svg::{Paint, printable};
 
 /// The graph of the second profile.
@@ -20,6 +20,7 @@ pub const FORWARD_FILE: &str = "before-to-after.svg";
 pub const BACKWARD_FILE: &str = "after-to-before.svg";
 
 const LEGEND: &str = "Blue: cheaper after the change. Red: more expensive. Grey: within noise. Both graphs have the same scale.";
+const NO_LEGEND: &str = "No frame is coloured, because the loads were unequal or overloaded.";
 const GREY: [u8; 3] = [222, 222, 222];
 /// The colours of the smallest and the largest saving. Black text is legible on all of them.
 const BLUES: [[u8; 3]; 2] = [[190, 218, 255], [70, 145, 255]];
@@ -33,6 +34,8 @@ const REDS: [[u8; 3]; 2] = [[255, 205, 195], [255, 100, 85]];
 pub fn draw(comparison: &Comparison, folder: &Path) -> Result<()> {
     let Comparison { before, after, is_timed, .. } = comparison;
     let trees = [before, after].map(Tree::new);
+    let functions = trees.each_ref().map(|tree| tree.stacks.by_frame());
+    let legend = if comparison.obstacle.is_some() { NO_LEGEND } else { LEGEND };
     for (what, side, tree, file) in
         [("Before", before, &trees[0], BACKWARD_FILE), ("After", after, &trees[1], FORWARD_FILE)]
     {
@@ -43,22 +46,38 @@ pub fn draw(comparison: &Comparison, folder: &Path) -> Result<()> {
         };
         let (title, scale) =
             (format!("{what}: {width} ({name})"), side.total / before.total.max(after.total));
-        let paint = |path: &str| paint(comparison, &trees, path);
-        picture::draw_painted(&tree.stacks, &title, LEGEND, scale, &paint, &folder.join(file))?;
+        let paint = |path: &str| paint(comparison, &trees, &functions, path);
+        picture::draw_painted(&tree.stacks, &title, legend, scale, &paint, &folder.join(file))?;
     }
     Ok(())
 }
 
 /// The colour and tooltip of the frame at the end of `path`. The empty path is the whole profile.
-fn paint(comparison: &Comparison, trees: &[Tree; 2], path: &str) -> Paint {
-    let samples = trees.each_ref().map(|tree| tree.samples(path));
-    let verdict = match &comparison.cpu {
+///
+/// Work that has only moved between callers or threads is no change. So a path whose change contradicts its function's row
+/// of the table is coloured by that row.
+fn paint(
+    comparison: &Comparison,
+    trees: &[Tree; 2],
+    functions: &[HashMap<&str, Weight>; 2],
+    path: &str,
+) -> Paint {
+    let mut samples = trees.each_ref().map(|tree| tree.samples(path));
+    let mut verdict = match &comparison.cpu {
         Some(cpu) if path.is_empty() => cpu.verdict(),
         _ => comparison.verdict(samples, trees.each_ref().map(|tree| tree.hidden(path))),
     };
+    let mut scope = "";
+    if let Some((_, function)) = path.rsplit_once(';') {
+        let all = functions.each_ref().map(|side| side.get(function).map_or(0, |it| it.with_callees));
+        let of_function = comparison.verdict(all, trees.each_ref().map(|tree| tree.kept_samples_min));
+        if verdict != NOISE && verdict != of_function {
+            (samples, verdict, scope) = (all, of_function, " with all its callers");
+        }
+    }
     let (old, new) = (comparison.before.cost(samples[0]), comparison.after.cost(samples[1]));
     let [pale, full] = match new < old {
-        _ if verdict == NOISE => [GREY; 2],
+        _ if [NOISE, UNKNOWN].contains(&verdict) => [GREY; 2],
         true => BLUES,
         false => REDS,
     };
@@ -66,7 +85,10 @@ fn paint(comparison: &Comparison, trees: &[Tree; 2], path: &str) -> Paint {
     let mix =
         |at: usize| (f64::from(pale[at]) + strength * (f64::from(full[at]) - f64::from(pale[at]))) as u8;
     let unit = if comparison.is_timed { "us per request" } else { "% of the samples" };
-    Paint { colour: std::array::from_fn(mix), details: format!("{old:.2} to {new:.2} {unit}: {verdict}") }
+    Paint {
+        colour: std::array::from_fn(mix),
+        details: format!("{old:.2} to {new:.2} {unit}{scope}: {verdict}"),
+    }
 }
 
 /// A profile's call tree, with the threads of each pool merged. It has no entry per call path, because those would take
@@ -79,6 +101,8 @@ struct Tree<'a> {
     pools: HashMap<String, HashSet<&'a str>>,
     /// The most samples of one thread that pruning can have removed from a path.
     pruned_max: u64,
+    /// The table's allowance for pruned samples.
+    kept_samples_min: u64,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -97,8 +121,9 @@ impl<'a> Tree<'a> {
             leaves.push(Leaf { stack: as_drawn(&frames.join(";")) + ";", thread: frames[0], samples });
         }
         leaves.sort_unstable();
-        let pruned_max = if side.input.meta.is_some() { side.stacks.kept_samples_min() } else { 0 };
-        Self { stacks: side.stacks.renamed(as_drawn), leaves, pools, pruned_max }
+        let kept_samples_min = side.stacks.kept_samples_min();
+        let pruned_max = if side.input.meta.is_some() { kept_samples_min } else { 0 };
+        Self { stacks: side.stacks.renamed(as_drawn), leaves, pools, pruned_max, kept_samples_min }
     }
 
     fn below(&self, path: &str) -> &[Leaf<'a>] {

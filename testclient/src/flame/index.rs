@@ -102,7 +102,7 @@ impl Pair {
         let inputs = input::read_pair(&before, &after, &[])?;
         let comparison = Comparison::new(&inputs)?;
         diff::write(&comparison, &out.join(self.diff_folder()))?;
-        let cpu = comparison.cpu.clone().filter(|_| !comparison.has_missed_rate);
+        let cpu = comparison.cpu.clone();
         let row = self.row(cpu.as_ref(), comparison.throughput.as_ref());
         Ok(Entry { name: self.episode.name, cpu, row, section: self.section(&comparison) })
     }

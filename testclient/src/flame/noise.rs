@@ -7,6 +7,8 @@ use std::ops::RangeInclusive;
 
 /// The mark of a difference that may be chance.
 pub const NOISE: &str = "noise";
+/// The mark of a difference between profiles that cannot be compared.
+pub const UNKNOWN: &str = "unknown";
 
 /// The lowest and highest plausible value of a figure.
 pub type Range = RangeInclusive<f64>;

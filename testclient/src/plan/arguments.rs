@@ -62,6 +62,9 @@ pub struct RunPlanArguments {
     /// File with the agents' shared secret.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
+    /// Makes `failover = true` the default of the plan's loads. The plan and --set can still turn it off.
+    #[arg(long)]
+    pub failover: bool,
     /// Servers that something else may stop during the plan. Their silence between steps fails no check.
     #[arg(long, value_delimiter = ',', value_name = "IP:PORT,…")]
     pub may_stop: Vec<SocketAddr>,

@@ -5,7 +5,8 @@ use super::step::{self, Step};
 use crate::check::stages::{Needs, STAGES, Stage};
 use crate::plan::orders::{CheckOrder, Checked};
 use anyhow::Result;
-use violet_results::result::Check;
+use std::time::Instant;
+use violet_results::result::{Check, Event};
 
 /// Runs a `conformance` step. By default it omits the destructive stages, which other steps cover.
 pub fn run(course: &mut Course<'_>, step: &Step, kind: &step::Conformance) -> Result<()> {
@@ -53,7 +54,8 @@ fn run_stages(
         overrides: step.kind.overrides(),
         removes_keys: course.must_not_wipe(),
     };
-    let stop = course.stop.clone();
+    let (stop, began, began_seconds) = (course.stop.clone(), Instant::now(), course.now());
+    let events = &mut course.result.events;
     let is_advice = step.kind.is_advice();
     let checks = if is_advice { &mut course.result.advice } else { &mut course.result.checks };
     let progress = &mut course.progress;
@@ -65,6 +67,13 @@ fn run_stages(
             from = format!(" (seen by {who})");
         }
         Checked::Begun { stage } => progress.show(&format!("{stage} …")),
+        Checked::Killed { server, seconds_ago } => events.push(Event {
+            at_seconds: began_seconds + began.elapsed().as_secs_f64() - seconds_ago,
+            for_seconds: 0.0,
+            kind: "kill".to_owned(),
+            servers: vec![server.to_string()],
+            outcome: "The stage crash ended it.".to_owned(),
+        }),
         Checked::Ended { check, mut lines } => {
             if is_advice && let Some(first) = lines.first_mut() {
                 relabel_as_advice(first);

@@ -327,6 +327,8 @@ impl<'a> Course<'a> {
                 .all(|index| alive[index] || !was_alive(index) || self.may_stop.contains(&servers[index]));
             if self.may_stop.is_empty() || !is_expected {
                 self.check(name, Some(false), text.clone());
+                let silent = servers.iter().zip(&alive).filter(|(_, is_alive)| !**is_alive);
+                self.result.silent_servers.extend(silent.map(|(server, _)| server.to_string()));
             }
             if !alive.contains(&true) {
                 self.alive = alive;

@@ -16,7 +16,7 @@ use toml::de::{DeTable, DeValue};
 use super::step::{ClusterSettings, Fault, Head, KINDS, Kind, Plan, Step};
 use super::words;
 use crate::plan::orders::settings::{SETTINGS, Settings};
-use violet_link::scenario::lookalike_message;
+use violet_cli_support::text::syntax_error;
 use violet_measure::load::waits;
 
 /// The TOML keys that every step accepts.
@@ -33,6 +33,8 @@ pub struct Change {
     pub name: String,
     /// The text after the first `=`: a TOML value or an unquoted string.
     pub value: String,
+    /// Whether it applies only where the plan does not set the key.
+    pub is_default: bool,
 }
 
 impl Change {
@@ -44,7 +46,7 @@ impl Change {
         let (name, value) = text.split_once('=').with_context(|| {
             format!("--set {text}: must be NAME=VALUE or STEP.NAME=VALUE, as in seconds=2 or R16.clients=32")
         })?;
-        Ok(Self { name: name.trim().to_owned(), value: value.trim().to_owned() })
+        Ok(Self { name: name.trim().to_owned(), value: value.trim().to_owned(), is_default: false })
     }
 }
 
@@ -64,9 +66,10 @@ type Table<'a> = DeTable<'a>;
 pub fn parse(file: &str, text: &str, changes: &[Change]) -> Result<Plan> {
     let source = Source { file, text, changes };
     let parsed = DeTable::parse(text).map_err(|error| {
-        // The second line of a message says what was expected; both fit into one.
-        let message = error.message().trim().lines().collect::<Vec<_>>().join(", ");
-        source.say(error.span(), &lookalike_message(text, &error).unwrap_or(message))
+        source.say(
+            error.span(),
+            &syntax_error(text, error.span().map_or(text.len(), |it| it.start), error.message()),
+        )
     })?;
     let whole = parsed.span();
     let mut head = parsed.into_inner();
@@ -130,6 +133,12 @@ impl<'a> Parts<'a> {
         };
         let key = |word: &'a str| Spanned::new(place..place, Cow::Borrowed(word));
         let word = change.name.as_str();
+        if change.is_default {
+            if self.defaults.keys().all(|it| it.get_ref() != word) {
+                put(&mut self.defaults, key(word), value());
+            }
+            return Ok(());
+        }
         if let Some((step, word)) = word.split_once('.') {
             let mut is_found = false;
             for (_, table) in &mut self.steps {
@@ -340,9 +349,17 @@ fn takes(kind: &str) -> Option<&'static [&'static str]> {
         "load" | "search" | "scaling" => &SETTINGS,
         "conformance" | "capacity" | "wipe" => &["format"],
         "grid" => &["format", "key-bytes", "value-bytes", "seconds", "repeats", "threads"],
-        "bulk" => {
-            &["format", "keys", "key-bytes", "value-bytes", "seconds", "repeats", "waits-ms", "threads"]
-        }
+        "bulk" => &[
+            "format",
+            "keys",
+            "key-bytes",
+            "value-bytes",
+            "seconds",
+            "repeats",
+            "waits-ms",
+            "failover",
+            "threads",
+        ],
         "faults" => &[
             "format",
             "keys",
@@ -351,6 +368,7 @@ fn takes(kind: &str) -> Option<&'static [&'static str]> {
             "mix",
             "arrivals",
             "waits-ms",
+            "failover",
             "in-flight-max",
             "threads",
         ],
@@ -607,7 +625,7 @@ pause-seconds = 0.5
         check(
             "seconds = 2",
             "seconds\u{a0}= 2",
-            "mine.toml:5: 'seconds\u{a0}= 2': has a non-breaking space or typographic quote; retype it in ASCII",
+            "mine.toml:5: invalid unquoted key, expected letters, numbers, `-`, `_`; the line has the non-ASCII character '\u{a0}' (U+00A0)",
         );
         check("name = \"steady\"", "name = 5", "mine.toml:13: \"name\" must be a string");
         check(
@@ -654,7 +672,7 @@ pause-seconds = 0.5
         check("stedy.seconds=1", "--set stedy.seconds=1: unknown step \"stedy\"; did you mean \"steady\"?");
         check(
             "steady.cells=1",
-            "--set steady.cells=1: unknown key \"cells\"; allowed: rates, clients, fill, scan, format, keys, key-bytes, key-order, value-bytes, mix, arrivals, route, seconds, warm-up, repeats, waits-ms, in-flight-max, batch, threads, do, name",
+            "--set steady.cells=1: unknown key \"cells\"; allowed: rates, clients, fill, scan, format, keys, key-bytes, key-order, value-bytes, mix, arrivals, route, seconds, warm-up, repeats, waits-ms, failover, in-flight-max, batch, threads, do, name",
         );
         check("nodes=0", "--set nodes=0: \"nodes\" of [cluster] must be 1 to 256, not 0");
         assert!(Change::parse("seconds").unwrap_err().to_string().contains("must be NAME=VALUE"));

@@ -101,6 +101,13 @@ pub enum Checked {
         /// Its name.
         stage: String,
     },
+    /// A stage has ended a server on purpose.
+    Killed {
+        /// Its address.
+        server: SocketAddr,
+        /// How long ago that was.
+        seconds_ago: f64,
+    },
     /// A stage has ended.
     Ended {
         /// The stage's verdict; `None` if it was skipped.

@@ -13,7 +13,7 @@ mod value_text;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use violet_client::wire::encode_request;
@@ -75,6 +75,8 @@ pub struct Cluster {
     pub notes: Vec<String>,
     /// Servers that this program has killed or paused, or found dead.
     pub killed: Vec<usize>,
+    /// The servers that the stage `crash` has ended, each with the time.
+    pub crashed: Vec<(SocketAddr, Instant)>,
     /// Whether stages may wipe the servers.
     pub wiping: Wiping,
     /// Whether a server has refused WIPEOUT, so that keys must be removed one by one.
@@ -107,6 +109,7 @@ impl Cluster {
             stop,
             notes: Vec::new(),
             killed: Vec::new(),
+            crashed: Vec::new(),
             wiping: Wiping::Allowed,
             is_admin_refused: Cell::new(false),
             trail: RefCell::default(),

@@ -166,7 +166,7 @@ fn only_rounds_of_the_same_run_are_compared_in_pairs() {
     folder.edit_meta("c", |meta| meta["load"]["rounds"] = 5.into());
     ends_with(&diff("c"), 0, "-20.0 %, within noise.");
     folder.edit_meta("b", |meta| meta["result"]["offered_was_reached"] = false.into());
-    ends_with(&diff("b"), 0, "16.0 us, not comparable");
+    ends_with(&diff("b"), 0, "not comparable, because b was overloaded");
 }
 
 #[test]
@@ -189,6 +189,22 @@ fn differential_graphs_share_a_scale_and_colour_by_inclusive_time() {
     }
     for (svg, width) in [(before, 1_180), (after, 590)] {
         assert!(svg.contains("viewBox=\"0 0 1200 ") && svg.contains(&format!("x=\"10\" width=\"{width}\"")));
+    }
+}
+
+#[test]
+fn work_that_moves_to_another_thread_has_the_colour_of_its_function() {
+    let folder = Folder::new("moved");
+    folder.profile("a", 100, 10.0, "v-listener;send 5000\nv-listener;handle 5000\n");
+    folder.profile("b", 100, 10.0, "v-worker-1;send 3000\nv-worker-1;handle 5000\nv-worker-1;take 2000\n");
+    ends_with(&format!("flame diff --out {} --before a --after b", folder.0.display()), 0, "");
+    let svg = folder.read("a-to-b/before-to-after.svg");
+    for title in [
+        "send (5.00 to 3.00 us per request with all its callers: less)",
+        "handle (5.00 to 5.00 us per request with all its callers: noise)",
+        "take (0.00 to 2.00 us per request: more)",
+    ] {
+        assert!(svg.contains(title), "{title}");
     }
 }
 

@@ -157,6 +157,25 @@ fn silence_is_in_the_percentiles_and_has_a_name() {
 }
 
 #[test]
+fn a_load_that_fails_over_retries_elsewhere_and_then_avoids_the_silent_server() {
+    let cluster = Reference::start(1, Defect::None);
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let path = result_path("failover");
+    let said = said(&testclient(&format!(
+        "load --servers {},{} --json {} --clients 1 --seconds 1 --warm-up 0 --keys 20 --waits-ms 200,9000,9000,9000 --failover",
+        silent.local_addr().unwrap(),
+        cluster.list(),
+        path.display()
+    )));
+    let load = &read_result(&path, &said)["phases"][1];
+    assert!(
+        load["fails_over"] == true && load["counts"]["timed_out"] == 0 && said.contains("Failover was on"),
+        "{said}"
+    );
+    assert!(load["by_server"][0]["counts"]["sent"].as_u64() <= Some(1), "{said}");
+}
+
+#[test]
 fn a_result_is_written_though_nobody_reads_the_text() {
     let cluster = Reference::start(1, Defect::None);
     let path = result_path("unread");

@@ -201,7 +201,7 @@ fn a_browser_shows_the_page_and_runs_its_script_needs_chromium() {
     let console: Vec<&str> = complaints.lines().filter(|line| line.contains("CONSOLE")).collect();
     assert!(console.is_empty(), "{console:?}");
     for (plot, count) in
-        [("timeline", 8), ("knee", 2), ("grid", 2), ("scaling", 8), ("distribution", 18), ("servers", 17)]
+        [("timeline", 8), ("knee", 2), ("grid", 2), ("scaling", 10), ("distribution", 36), ("servers", 17)]
     {
         assert_eq!(dom.matches(&format!("data-plot=\"{plot}\"")).count(), count, "{plot}");
     }

@@ -33,20 +33,10 @@ fn check_certificate(bytes: &[u8]) -> Option<()> {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let der = |tag: u8, contents: &[u8]| [&[tag, 0x81, contents.len() as u8], contents].concat();
-    let times = [der(0x17, b"260102030405Z"), der(0x18, b"20510203040506Z")].concat();
-    let fields = [
-        der(0xa0, &[2, 1, 2]),
-        der(2, &[7]),
-        der(0x30, b""),
-        der(0x30, b"issuer"),
-        der(0x30, &times),
-        der(0x30, b"subject"),
-        der(0x30, b"key"),
-    ];
+    let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("the name is valid");
     vec![
         tagged(0, "\u{feff}# users\r\napp:s3cret\r\n\r\n report:a b:ä \n".as_bytes()),
         tagged(0, b"\xff\xfea\0:\0b\0\n\0"),
-        tagged(1, &der(0x30, &der(0x30, &fields.concat()))),
+        tagged(1, certified.cert.der()),
     ]
 }

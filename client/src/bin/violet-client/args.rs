@@ -62,7 +62,7 @@ Exit codes:
   5  a condition failed and nothing changed: the key exists, has another token
      or siblings, or is not a number
   6  incr or decr was applied, but its result was lost; do not retry
-  141  the pipe was closed before scan or dump had written everything";
+  141  the pipe was closed before scan, dump or get-many had finished";
 
 /// A client for Violet and other servers of the UBC CPEN 431 protocol.
 #[derive(Debug, Parser)]

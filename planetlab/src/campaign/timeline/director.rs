@@ -16,7 +16,7 @@ use super::{Entry, Fault, State, Timeline};
 use crate::campaign::on_host;
 use crate::faults::Applied;
 use crate::inventory::{Host, Inventory};
-use crate::remote::{Fleet, HostError, SHORT_DEADLINE, interrupt, on_host_script};
+use crate::remote::{Fleet, HostError, SHORT_DEADLINE, interrupt, on_host_script, quoted};
 use crate::setup::Setup;
 use crate::when::now_precisely;
 
@@ -24,6 +24,9 @@ use crate::when::now_precisely;
 const POLL: Duration = Duration::from_millis(10);
 /// The pause after a failed poll for the load's start.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Stands for the name of any run.
+const ANY_RUN: &str = "";
 
 /// A timeline whose hosts are ready for it.
 pub struct Director<'a> {
@@ -50,7 +53,8 @@ impl Timeline {
         load_host: &'a Host,
     ) -> Result<Director<'a>> {
         let victims: Vec<&Host> = self.hosts().into_iter().filter_map(|name| inventory.host(name)).collect();
-        for (host, account) in fleet.on_all(&victims, victims.len(), |host| end_player(fleet, host)) {
+        for (host, account) in fleet.on_all(&victims, victims.len(), |host| end_player(fleet, host, ANY_RUN))
+        {
             let (name, account) = (&host.name, account.map_err(|error| anyhow!("{}: {error}", host.name))?);
             self.last_state(name, if account.is_running { State::Running } else { State::Down })?;
             ensure!(
@@ -60,16 +64,53 @@ impl Timeline {
         }
         let mut hosts = victims.clone();
         hosts.extend((!hosts.iter().any(|host| host.name == load_host.name)).then_some(load_host));
-        let mut ahead = BTreeMap::new();
-        for (host, clock) in
-            fleet.on_all(&hosts, hosts.len(), |host| fleet.clock_offset(host, SHORT_DEADLINE))
-        {
-            ahead.insert(
-                host.name.as_str(),
-                clock.map_err(|error| anyhow!("{}: {error}", host.name))?.ahead_seconds,
+        Ok(Director { timeline: self, fleet, load_host, ahead: clocks(fleet, &hosts)?, victims })
+    }
+
+    /// Ends the players of a run whose own command was killed. Returns the faults that they have applied, and the failures.
+    ///
+    /// # Errors
+    /// A host is unreachable.
+    pub fn recover(
+        &self,
+        fleet: &Fleet,
+        inventory: &Inventory,
+        id: &str,
+    ) -> Result<(Vec<Applied>, Vec<String>)> {
+        let victims: Vec<&Host> = self.hosts().into_iter().filter_map(|name| inventory.host(name)).collect();
+        let (faults, mut failures) = self.collect(fleet, &victims, &clocks(fleet, &victims)?, id);
+        if self.entries.iter().any(|entry| matches!(entry.fault, Fault::Link(_))) {
+            failures.push(
+                "the command that played it was killed, so link commands may be missing or still in force; send 'heal' and 'reset' with 'control'"
+                    .into(),
             );
         }
-        Ok(Director { timeline: self, fleet, load_host, victims, ahead })
+        Ok((faults, failures))
+    }
+
+    /// Ends the players of a run. Returns the faults that they have applied, and the failures.
+    fn collect(
+        &self,
+        fleet: &Fleet,
+        victims: &[&Host],
+        ahead: &BTreeMap<&str, f64>,
+        id: &str,
+    ) -> (Vec<Applied>, Vec<String>) {
+        let (mut logs, mut failures) = (Logs::new(), Vec::new());
+        for (host, account) in fleet.on_all(victims, victims.len(), |host| end_player(fleet, host, id)) {
+            let name = host.name.as_str();
+            match account {
+                Ok(Account { mut played, .. }) => {
+                    played.iter_mut().flat_map(|it| &mut it.outcome).for_each(|at| *at -= ahead[name]);
+                    failures.extend(self.failures_on(name, &played));
+                    logs.insert(name, played);
+                }
+                Err(error) => failures.push(format!(
+                    "{name}: {error}; its faults are unknown, and a pause may last until --limit"
+                )),
+            }
+        }
+        ((0..self.entries.len()).filter_map(|index| self.applied(index, &logs)).collect(), failures)
     }
 
     /// When an entry took effect on the first of its hosts, and when the last one had recovered from it.
@@ -112,7 +153,9 @@ impl Timeline {
 
 impl Entry {
     fn too_late(&self) -> String {
-        format!("the run ended before '{}' at {:?}", self.text, self.at)
+        let subject =
+            if matches!(self.fault, Fault::Link(_)) { "the run" } else { "the node was stopped or the run" };
+        format!("{subject} ended before '{}' at {:?}", self.text, self.at)
     }
 }
 
@@ -141,34 +184,14 @@ impl Director<'_> {
             return (Vec::new(), vec!["no measured load began, so no fault was applied".to_owned()]);
         };
         let begun =
-            self.fleet.on_all(&self.victims, self.victims.len(), |host| self.begin_player(host, origin));
+            self.fleet.on_all(&self.victims, self.victims.len(), |host| self.begin_player(host, id, origin));
         let mut failures: Vec<String> = begun
             .iter()
             .filter_map(|(host, it)| Some(format!("{}: {}", host.name, it.as_ref().err()?)))
             .collect();
         failures.extend(self.play_links(origin, goes_on));
-        let mut logs = Logs::new();
-        for (host, account) in
-            self.fleet.on_all(&self.victims, self.victims.len(), |host| end_player(self.fleet, host))
-        {
-            let name = host.name.as_str();
-            match account {
-                Ok(Account { mut played, .. }) => {
-                    played.iter_mut().flat_map(|it| &mut it.outcome).for_each(|at| *at -= self.ahead[name]);
-                    failures.extend(self.timeline.failures_on(name, &played));
-                    logs.insert(name, played);
-                }
-                Err(error) => failures.push(format!(
-                    "{name}: {error}; its faults are unknown, and a pause may last until --limit"
-                )),
-            }
-        }
-        (
-            (0..self.timeline.entries.len())
-                .filter_map(|index| self.timeline.applied(index, &logs))
-                .collect(),
-            failures,
-        )
+        let (faults, more) = self.timeline.collect(self.fleet, &self.victims, &self.ahead, id);
+        (faults, [failures, more].concat())
     }
 
     /// The start of the first measured load, on this machine's clock.
@@ -183,12 +206,16 @@ impl Director<'_> {
         None
     }
 
-    fn begin_player(&self, host: &Host, origin: f64) -> Result<(), HostError> {
+    fn begin_player(&self, host: &Host, id: &str, origin: f64) -> Result<(), HostError> {
         let (timeline, origin) = (self.timeline, origin + self.ahead[host.name.as_str()]);
         let entries = timeline
             .actions_on(&host.name)
             .map(|(index, action)| (index, origin + timeline.entries[index].at.as_secs_f64(), action));
-        let part = Part { entries: entries.collect(), deadline: origin + timeline.limit.as_secs_f64() };
+        let part = Part {
+            run: id.to_owned(),
+            entries: entries.collect(),
+            deadline: origin + timeline.limit.as_secs_f64(),
+        };
         let input = serde_json::to_vec(&part).expect("it has only names and numbers");
         self.fleet.run(host, &on_host_script(host, "timeline-begin"), &input, SHORT_DEADLINE).map(drop)
     }
@@ -231,8 +258,30 @@ impl Director<'_> {
     }
 }
 
-fn end_player(fleet: &Fleet, host: &Host) -> Result<Account, HostError> {
-    let output = fleet.run(host, &on_host_script(host, "timeline-end"), &[], SHORT_DEADLINE)?;
+/// By how many seconds each host's clock is ahead of this machine's.
+fn clocks<'a>(fleet: &Fleet, hosts: &[&'a Host]) -> Result<BTreeMap<&'a str, f64>> {
+    let all = fleet.on_all(hosts, hosts.len(), |host| fleet.clock_offset(host, SHORT_DEADLINE)).into_iter();
+    all.map(|(host, clock)| {
+        Ok((host.name.as_str(), clock.map_err(|error| anyhow!("{}: {error}", host.name))?.ahead_seconds))
+    })
+    .collect()
+}
+
+/// Ends a host's player, if it has one of the run `id`, or of any run.
+///
+/// # Errors
+/// SSH or the script failed.
+pub fn halt_player(fleet: &Fleet, host: &Host, id: Option<&str>) -> Result<(), HostError> {
+    let script = format!(
+        "[ -e {}/node/timeline.log ] || exit 0\n{}",
+        quoted(&host.dir),
+        on_host_script(host, "timeline-end")
+    );
+    fleet.run(host, &script, id.unwrap_or(ANY_RUN).as_bytes(), SHORT_DEADLINE).map(drop)
+}
+
+fn end_player(fleet: &Fleet, host: &Host, id: &str) -> Result<Account, HostError> {
+    let output = fleet.run(host, &on_host_script(host, "timeline-end"), id.as_bytes(), SHORT_DEADLINE)?;
     serde_json::from_slice(&output.stdout)
         .map_err(|error| HostError::Here(format!("invalid answer: {error}")))
 }
@@ -268,7 +317,10 @@ mod tests {
             [(1.1, Some(3.1)), (2.1, Some(2.1)), (3.1, Some(3.1)), (4.1, Some(5.9)), (5.1, None)]
         );
         assert!(timeline.failures_on("fra", &logs["fra"]).is_empty());
-        assert_eq!(timeline.failures_on("nyc", &logs["nyc"]), ["the run ended before 'start nyc' at 6s"]);
+        assert_eq!(
+            timeline.failures_on("nyc", &logs["nyc"]),
+            ["the node was stopped or the run ended before 'start nyc' at 6s"]
+        );
         let failed = [Played { entry: None, outcome: Err("gone".into()) }];
         assert_eq!(timeline.failures_on("fra", &failed)[0], "'resume' failed on fra: gone");
     }

@@ -14,6 +14,8 @@ pub enum Action {
 /// A host's part of a timeline. Its times are Unix times on that host.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Part {
+    /// The name of the run that it belongs to.
+    pub run: String,
     /// The entries in order, each with its index in the timeline and its time.
     pub entries: Vec<(usize, f64, Action)>,
     /// When a pause ends at the latest, if the testbed never ends the player.

@@ -2,7 +2,8 @@
 
 use super::growth::Growth;
 use super::{Sidecar, waits};
-use std::collections::BTreeMap;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,6 +11,21 @@ use std::time::Duration;
 /// With fewer requests per node and second, the costs are those of an idle cluster.
 const LOADED_FROM: f64 = 1.0;
 const FRAMES: &str = "violet_frames_sent_total{kind=\"";
+/// The counters that are shown per request, with their labels.
+const COUNTERS: [(&str, &str); 4] = [
+    ("wakeups", "process_wakeups_total"),
+    ("datagrams from clients", "violet_client_datagrams_total"),
+    ("datagrams sent", "violet_send_datagrams_total"),
+    ("frames to members", FRAMES),
+];
+/// The counters of requests that were shed or dropped, or that a client sent again.
+const OVERLOAD: [&str; 5] = [
+    "violet_requests_shed_total",
+    "violet_requests_dropped_total{reason=\"old\"",
+    "violet_requests_dropped_total{reason=\"duplicate\"",
+    "violet_replies_repeated_total",
+    "violet_kernel_drops_total",
+];
 
 /// The growth of each node's counters.
 #[derive(Debug, Default)]
@@ -41,7 +57,31 @@ impl Costs {
     #[must_use]
     pub fn sidecar(&self) -> Sidecar {
         let cpu = self.rate("process_cpu_seconds_total").filter(|cpu| 0.0 < *cpu && !self.is_idle());
-        Sidecar::new(self.nodes.len(), self.requests(), cpu.map(|cpu| 1e6 * cpu / self.requests()))
+        let per_request = |rate: f64| rate / self.requests().max(LOADED_FROM);
+        let counters =
+            COUNTERS.iter().filter_map(|(label, prefix)| Some((*label, per_request(self.rate(prefix)?))));
+        let share = |prefixes: &[&str]| per_request(prefixes.iter().filter_map(|it| self.rate(it)).sum());
+        Sidecar(json!({
+            "nodes": self.nodes.len(),
+            "requests_per_second": self.requests(),
+            "cpu_us_per_request": cpu.map(|cpu| 1e6 * cpu / self.requests()),
+            "get_share": share(&["violet_requests_total{command=\"get\""]),
+            "overload_share": share(&OVERLOAD),
+            "per_request": BTreeMap::from_iter(counters),
+            "settings": self.settings(),
+        }))
+    }
+
+    /// The settings that any node has changed, each with its values on all nodes and its default.
+    fn settings(&self) -> Option<BTreeMap<&str, Value>> {
+        let nodes: Vec<_> = self.nodes.iter().map(|(_, growth)| growth.settings()).collect::<Option<_>>()?;
+        let entry = |&[name, _, default]: &[_; 3]| {
+            let values =
+                nodes.iter().map(|node| node.iter().find(|it| it[0] == name).map_or(default, |it| it[1]));
+            let values = Vec::from_iter(BTreeSet::<&str>::from_iter(values));
+            (name, json!({"value": values.join(" and "), "default": default}))
+        };
+        Some(nodes.iter().flatten().map(entry).collect())
     }
 
     /// A row for each node with its load and waits, and which nodes are slow.
@@ -66,10 +106,9 @@ impl Costs {
             }
         };
         row("CPU, µs", self.rate("process_cpu_seconds_total").map(|seconds| seconds * 1e6));
-        row("wakeups", self.rate("process_wakeups_total"));
-        row("datagrams from clients", self.rate("violet_client_datagrams_total"));
-        row("datagrams sent", self.rate("violet_send_datagrams_total"));
-        row("frames to members", self.rate(FRAMES));
+        for (label, prefix) in COUNTERS {
+            row(label, self.rate(prefix));
+        }
         let mut kinds: BTreeMap<&str, f64> = BTreeMap::new();
         for (kind, rate) in self.nodes.iter().flat_map(|(_, growth)| growth.rates(FRAMES)) {
             *kinds.entry(kind.split('"').next().unwrap_or(kind)).or_default() += rate;

@@ -33,6 +33,14 @@ impl Growth {
         self.after.lines().filter_map(sample).collect()
     }
 
+    /// The name, value and default of each setting that the node reports as changed. `None` if its release reports none.
+    pub(super) fn settings(&self) -> Option<Vec<[&str; 3]>> {
+        let samples = self.after.lines().filter_map(|line| line.strip_prefix("violet_setting_info{"));
+        let values = samples.map(|labels| Vec::from_iter(labels.split('"').skip(1).step_by(2)));
+        let all = values.filter_map(|values| values.try_into().ok());
+        self.after.contains("# TYPE violet_setting_info ").then(|| all.collect())
+    }
+
     /// The latest value of one series.
     pub(super) fn latest(&self, name: &str) -> Option<f64> {
         self.after.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())

@@ -1,21 +1,17 @@
-//! `PROFILE.costs.json`: the load and CPU time behind a profile, for `violet-testclient flame diff`.
+//! `PROFILE.costs.json`: the load, settings, counters and CPU time behind a profile, for `violet-testclient flame diff`.
 //!
-//! It is a file of its own, because other tools  read the profile. It records the profile's size, so
+//! It is a file of its own, because other tools read the profile. It records the profile's size, so
 //! that it is ignored once another program has overwritten the profile.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The JSON contents of a profile's `.costs.json` file.
 #[derive(Debug, PartialEq)]
-pub struct Sidecar(Value);
+pub struct Sidecar(pub(super) Value);
 
 impl Sidecar {
-    pub(super) fn new(nodes: usize, requests: f64, cpu_us: Option<f64>) -> Self {
-        Self(json!({"nodes": nodes, "requests_per_second": requests, "cpu_us_per_request": cpu_us}))
-    }
-
     /// The path of a profile's sidecar.
     #[must_use]
     pub fn path(profile: &Path) -> PathBuf {

@@ -177,10 +177,6 @@ impl Stream for EtcdLoad {
     fn tally(&mut self) -> &mut Tally {
         &mut self.tally
     }
-
-    fn local_ports(&self) -> Vec<u16> {
-        Vec::new()
-    }
 }
 
 impl Connection {

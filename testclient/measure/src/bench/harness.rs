@@ -147,10 +147,6 @@ mod tests {
         fn tally(&mut self) -> &mut Tally {
             &mut self.0
         }
-
-        fn local_ports(&self) -> Vec<u16> {
-            Vec::new()
-        }
     }
 
     #[test]

@@ -27,8 +27,6 @@ pub trait Stream {
     fn drain(&mut self) -> io::Result<()>;
     /// The load's statistics so far.
     fn tally(&mut self) -> &mut Tally;
-    /// The local UDP ports of the load's sockets, for looking up their drops in `/proc/net/udp`.
-    fn local_ports(&self) -> Vec<u16>;
 }
 
 /// Which requests are made.
@@ -105,10 +103,6 @@ pub struct Tally {
     pub latency: Histogram<u64>,
     /// Nanoseconds from when a request was due to when it was sent; open loads only.
     pub lateness: Histogram<u64>,
-    /// The time spent in iterations without work, during which an open loop busy-waits.
-    pub idle: Duration,
-    /// Smallest receive buffer of the load's UDP sockets.
-    pub receive_buffer_bytes: usize,
 }
 
 impl Tally {
@@ -127,14 +121,12 @@ impl Tally {
             stray: 0,
             latency: histogram(),
             lateness: histogram(),
-            idle: Duration::ZERO,
-            receive_buffer_bytes: usize::MAX,
         }
     }
 
     /// Resets the statistics after the warm-up, except for wrong replies. Requests in flight are not affected.
     pub fn begin_measuring(&mut self) {
-        *self = Self { wrong: self.wrong, receive_buffer_bytes: self.receive_buffer_bytes, ..Self::new() };
+        *self = Self { wrong: self.wrong, ..Self::new() };
     }
 
     /// Counts a correct reply with its latency.

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use violet_results::result::{Latency, Second};
+use violet_results::result::Second;
 
 use super::Verdict;
-use super::sheet::{QUARTERS, Sheet};
+use super::sheet::{Latencies, QUARTERS, Sheet};
 
 /// A second keeps its histogram for this long, which is the end of the histogram's scale. A later outcome is still
 /// counted, but changes no percentile.
@@ -17,14 +17,14 @@ const OPEN_SECONDS_MAX: u64 = 60;
 #[derive(Default)]
 pub struct ByStart {
     seconds: Vec<Second>,
-    latencies: BTreeMap<u64, Latency>,
+    latencies: BTreeMap<u64, Latencies>,
 }
 
 impl ByStart {
     /// Adds a sheet to its second. Outcomes in `sheet.carried` go to the second in which their request was scheduled.
     pub fn add(&mut self, mut sheet: Sheet) {
         let at = sheet.quarter / QUARTERS;
-        let mut moved = Latency::new();
+        let mut moved = Latencies::default();
         for carried in std::mem::take(&mut sheet.carried) {
             let (second, latency) = self.second(carried.second);
             for (from, to, applies) in [
@@ -36,9 +36,9 @@ impl ByStart {
                 *from -= u64::from(applies);
                 *to += u64::from(applies);
             }
-            latency.into_iter().chain([&mut moved]).for_each(|it| it.record(carried.latency));
+            latency.into_iter().chain([&mut moved]).for_each(|it| it.record(carried.kind, carried.latency));
         }
-        sheet.latency.0.subtract(&moved.0).expect("a sheet has recorded what it carries");
+        sheet.latency.subtract(&moved);
         let (second, latency) = self.second(at);
         second.offered += sheet.offered;
         second.answered += sheet.answered;
@@ -56,10 +56,10 @@ impl ByStart {
         self.seconds
     }
 
-    fn second(&mut self, at: u64) -> (&mut Second, Option<&mut Latency>) {
+    fn second(&mut self, at: u64) -> (&mut Second, Option<&mut Latencies>) {
         for at in self.seconds.len() as u64..=at {
             self.seconds.push(Second { at, ..Second::default() });
-            self.latencies.insert(at, Latency::new());
+            self.latencies.insert(at, Latencies::default());
             self.close_before(at.saturating_sub(OPEN_SECONDS_MAX));
         }
         (&mut self.seconds[at as usize], self.latencies.get_mut(&at))
@@ -69,7 +69,7 @@ impl ByStart {
         let open = self.latencies.split_off(&at);
         for (at, latency) in std::mem::replace(&mut self.latencies, open) {
             let second = &mut self.seconds[at as usize];
-            [second.p50_ms, second.p99_ms, second.max_ms] = [50.0, 99.0, 100.0].map(|it| latency.ms(it));
+            *second = latency.reduced(*second);
         }
     }
 }
@@ -85,8 +85,13 @@ mod tests {
         let mut account = ByStart::default();
         for at in [1, OPEN_SECONDS_MAX + 1, OPEN_SECONDS_MAX + 2] {
             let mut sheet = Sheet::new(at * QUARTERS);
-            sheet.record(0, Duration::from_secs(at), None);
-            sheet.record(at * 1_000_000_000, Duration::from_millis(5), Some(Verdict::Good));
+            sheet.record(0, crate::tally::Kind::Get, Duration::from_secs(at), None);
+            sheet.record(
+                at * 1_000_000_000,
+                crate::tally::Kind::Get,
+                Duration::from_millis(5),
+                Some(Verdict::Good),
+            );
             account.add(sheet);
         }
         assert_eq!(account.latencies.len() as u64, OPEN_SECONDS_MAX + 1);

@@ -9,10 +9,11 @@
 //! shared with three nodes, the median and p99 send delay were 30 and 280 µs at 100/s, below 5 and 60 µs at 1,000/s, 30
 //! and 80 µs at 5,000/s, and 20 and 240 µs at 50,000/s.
 //!
-//! [`ends`] handles replies and timeouts, [`joined`] batch datagrams, and [`window`] the measurement window.
+//! [`ends`] handles replies and timeouts, [`failover`] silent servers, [`joined`] batch datagrams, and [`window`] the measurement window.
 //! Deliberately not here: the choice of requests, thread management and results.
 
 mod ends;
+mod failover;
 mod joined;
 mod window;
 
@@ -25,6 +26,7 @@ use std::time::{Duration, Instant};
 use violet_client::wire::encode_request;
 use violet_client::{Format, MessageId, Operation, Request, Response, Status, Value};
 
+use self::failover::Failover;
 use super::deadlines::{Deadlines, Waiting};
 use super::ids::Ids;
 use super::ports::{BATCH, Leaving, Ports};
@@ -86,6 +88,8 @@ struct Engine<'a> {
     ids: Ids,
     /// Replaces `ids` for requests, but not for the batches around them.
     sessions: Option<Sessions>,
+    /// `None` if retries go to the same server.
+    failover: Option<Failover>,
     random: Random,
     value: Vec<u8>,
     sheet: Sheet,
@@ -163,6 +167,7 @@ impl<'a> Engine<'a> {
             fates: vec![Fate::Open; OUTCOMES_KEPT],
             ids: Ids::new(RandomState::new().hash_one(0)),
             sessions: (config.ids == IdKind::Session).then(|| Sessions::new(RandomState::new().hash_one(0))),
+            failover: config.fails_over.then(|| Failover::new(config.servers.len())),
             random: Random::new(config.seed),
             value: Vec::new(),
             sheet: Sheet::new(0),
@@ -265,6 +270,7 @@ impl<'a> Engine<'a> {
             };
             let Some((waiting, attempt)) = self.deadlines.take(now, is_alive) else { break };
             let slot = waiting.slot as usize;
+            self.fail_over(slot, now);
             if attempt + 1 < self.deadlines.attempts() {
                 self.retry(slot);
                 self.flush_full(self.slots[slot].port as usize, ports);
@@ -287,6 +293,7 @@ impl<'a> Engine<'a> {
             self.restart(slot as usize, now);
             count += 1;
         }
+        self.probe_silent(now, ports);
         self.flush(ports);
         count
     }
@@ -401,7 +408,9 @@ impl<'a> Engine<'a> {
 
     /// Marks the encoded request in slot `index` as in flight and queues it for sending.
     fn enter(&mut self, index: usize, due: Nanos) {
+        let server = self.avoiding_silent(self.slots[index].server);
         let slot = &mut self.slots[index];
+        (slot.server, slot.first_server, slot.has_moved) = (server, server, false);
         slot.number = self.next_number;
         slot.state = State::Waiting;
         slot.attempts = 1;
@@ -431,7 +440,7 @@ impl<'a> Engine<'a> {
     fn count(&mut self, index: usize, change: impl Fn(&mut Counts)) {
         let slot = &self.slots[index];
         change(&mut self.tally.of(slot.kind).counts);
-        change(&mut self.tally.servers[slot.server as usize].counts);
+        change(&mut self.tally.servers[slot.first_server as usize].counts);
     }
 
     fn flush_full(&mut self, port: usize, ports: &mut Ports) {
@@ -508,6 +517,7 @@ impl<'a> Engine<'a> {
         let mut next = self.deadlines.next().min(self.sheet_ends);
         next = next.min(self.resting.front().map_or(NEVER, |&(at, _)| at));
         next = next.min(self.paused.peek().map_or(NEVER, |&Reverse((at, _))| at));
+        next = next.min(self.failover.as_ref().map_or(NEVER, |it| it.probes_at));
         if self.is_open {
             next = next.min(self.closes);
             if let Pace::Open { schedule, .. } = &self.pace {
@@ -640,6 +650,7 @@ mod tests {
             window: Some(Duration::from_millis(200)),
             overload_restarts_max: 0,
             redraw_server: false,
+            fails_over: false,
             batch: 1,
             plain_sockets: None,
             ids: IdKind::Course,
@@ -743,6 +754,7 @@ mod tests {
             window: None,
             overload_restarts_max: 0,
             redraw_server: false,
+            fails_over: false,
             batch: 1,
             plain_sockets: None,
             ids: IdKind::Course,

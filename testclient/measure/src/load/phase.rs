@@ -27,7 +27,7 @@ use super::by_start::ByStart;
 use super::engine;
 use super::plan::{EngineConfig, Pace, PhasePlan};
 use super::schedule::Schedule;
-use super::sheet::{QUARTERS, Sheet};
+use super::sheet::{Latencies, QUARTERS, Sheet};
 use super::{Signals, Workload};
 use crate::machine;
 use crate::tally::Tally;
@@ -139,6 +139,7 @@ pub fn run_phase_counted(
             window,
             overload_restarts_max: plan.overload_restarts,
             redraw_server: false,
+            fails_over: plan.failover,
             batch: plan.batch,
             plain_sockets: None,
             ids: plan.ids,
@@ -151,6 +152,7 @@ pub fn run_phase_counted(
         .with_context(|| format!("{}: cannot generate load", plan.name))?;
     let mut phase = ran.phase(&plan.name, plan.group(), timing, at_seconds, &target.servers, target.format);
     phase.ends_with_keys = window.is_none();
+    phase.fails_over = plan.failover;
     Ok((phase, ran.tally))
 }
 
@@ -241,7 +243,7 @@ fn watch(
 /// Merges the periodic statistics of all threads into per-second results.
 struct Book {
     /// Seconds that are not complete, by number, with their latencies.
-    open: BTreeMap<u64, (Second, Latency)>,
+    open: BTreeMap<u64, (Second, Latencies)>,
     complete: Vec<Second>,
     /// The latest quarter-second interval that each thread has reported.
     latest: Vec<Option<u64>>,
@@ -271,7 +273,7 @@ impl Book {
         self.answered_lately[thread] = sheet.answered;
         self.latest[thread] = Some(sheet.quarter);
         let (second, latency) =
-            self.open.entry(at).or_insert_with(|| (Second { at, ..Second::default() }, Latency::new()));
+            self.open.entry(at).or_insert_with(|| (Second { at, ..Second::default() }, Latencies::default()));
         for sum in [second, &mut self.total] {
             sum.offered += sheet.offered;
             sum.answered += sheet.answered;
@@ -326,8 +328,8 @@ impl Book {
     }
 }
 
-fn reduced((second, latency): (Second, Latency)) -> Second {
-    Second { p50_ms: latency.ms(50.0), p99_ms: latency.ms(99.0), max_ms: latency.ms(100.0), ..second }
+fn reduced((second, latency): (Second, Latencies)) -> Second {
+    latency.reduced(second)
 }
 
 impl Ran {
@@ -353,6 +355,8 @@ impl Ran {
             timing,
             servers: servers.len(),
             batch: tally.batch.max(1),
+            fails_over: false,
+            faulty_seconds: Vec::new(),
             datagrams_sent: Some(if 1 < tally.batch { tally.shared_datagrams } else { counts.datagrams }),
             counts,
             in_window: Some(InWindow { answered: tally.answers_in_window, good: tally.good_in_window }),

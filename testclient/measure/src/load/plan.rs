@@ -51,6 +51,8 @@ pub struct PhasePlan {
     pub route: Route,
     /// The timeout of each attempt. The length is the number of attempts.
     pub waits_ms: Vec<u64>,
+    /// Whether a retry goes to another server, and silent servers are avoided.
+    pub failover: bool,
     /// An open loop skips scheduled requests while this many are in flight.
     pub in_flight_max: usize,
     /// How often a closed loop reissues a request after "overloaded", each time after the backoff that the server
@@ -77,6 +79,7 @@ impl Default for PhasePlan {
             key_order: KeyOrder::Uniform,
             route: Route::Random,
             waits_ms: vec![100, 200, 400, 800],
+            failover: false,
             in_flight_max: IN_FLIGHT_DEFAULT,
             overload_restarts: 0,
             batch: 1,
@@ -247,6 +250,8 @@ pub struct EngineConfig {
     pub overload_restarts_max: u32,
     /// See [`Plan::redraw_server`].
     pub redraw_server: bool,
+    /// See [`PhasePlan::failover`].
+    pub fails_over: bool,
     /// See [`PhasePlan::batch`].
     pub batch: usize,
     /// An open loop sends each datagram from the next of this many sockets, without GSO. By default the engine sends
@@ -272,6 +277,7 @@ impl From<&Plan> for EngineConfig {
             window: plan.window,
             overload_restarts_max: plan.overload_restarts_max,
             redraw_server: plan.redraw_server,
+            fails_over: false,
             batch: 1,
             plain_sockets: None,
             ids: IdKind::Course,

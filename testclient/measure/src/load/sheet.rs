@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{Nanos, Verdict};
-use violet_results::result::Latency;
+use crate::tally::Kind;
+use violet_results::result::{Latency, Percentiles, Second};
 
 /// The interval at which a thread submits its statistics and checks the stop flag.
 pub const REPORT_INTERVAL: Nanos = 250_000_000;
@@ -28,7 +29,7 @@ pub struct Sheet {
     /// Requests in flight at the end of the interval.
     pub in_flight: usize,
     /// The time from each request's scheduled start to its reply or final timeout.
-    pub latency: Latency,
+    pub latency: Latencies,
     /// The outcomes in this interval whose requests were scheduled in a different second.
     pub carried: Vec<Carried>,
 }
@@ -40,8 +41,43 @@ pub struct Carried {
     pub second: u64,
     /// The latency from the scheduled send time.
     pub latency: Duration,
+    /// The request's operation.
+    pub kind: Kind,
     /// `None` if it timed out.
     pub verdict: Option<Verdict>,
+}
+
+/// The latencies of reads and of writes.
+#[derive(Clone, Debug, Default)]
+pub struct Latencies([Latency; 2]);
+
+impl Latencies {
+    /// Records the latency of one request.
+    #[inline]
+    pub fn record(&mut self, kind: Kind, latency: Duration) {
+        self.0[usize::from(matches!(kind, Kind::Put | Kind::Remove))].record(latency);
+    }
+
+    /// Adds the latencies of `other`.
+    pub fn add(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| own.add(other));
+    }
+
+    /// Removes latencies that were recorded here too.
+    pub fn subtract(&mut self, part: &Self) {
+        for (own, part) in self.0.iter_mut().zip(&part.0) {
+            own.0.subtract(&part.0).expect("the part was recorded here");
+        }
+    }
+
+    /// `second` with the percentiles of these latencies.
+    pub fn reduced(self, second: Second) -> Second {
+        let [reads, writes] =
+            self.0.each_ref().map(|it| Percentiles { p50_ms: it.ms(50.0), p99_ms: it.ms(99.0) });
+        let [mut all, more] = self.0;
+        all.add(&more);
+        Second { p50_ms: all.ms(50.0), p99_ms: all.ms(99.0), max_ms: all.ms(100.0), reads, writes, ..second }
+    }
 }
 
 impl Sheet {
@@ -55,22 +91,22 @@ impl Sheet {
             wrong: 0,
             timed_out: 0,
             in_flight: 0,
-            latency: Latency::new(),
+            latency: Latencies::default(),
             carried: Vec::new(),
         }
     }
 
     /// Counts the end of a request that fell due at `due` after the warm-up. Without a verdict, it timed out.
     #[inline]
-    pub fn record(&mut self, due: Nanos, latency: Duration, verdict: Option<Verdict>) {
+    pub fn record(&mut self, due: Nanos, kind: Kind, latency: Duration, verdict: Option<Verdict>) {
         self.answered += u64::from(verdict.is_some());
         self.good += u64::from(verdict.is_some_and(Verdict::is_good));
         self.wrong += u64::from(verdict == Some(Verdict::Wrong));
         self.timed_out += u64::from(verdict.is_none());
-        self.latency.record(latency);
+        self.latency.record(kind, latency);
         let second = due / (QUARTERS * REPORT_INTERVAL);
         if second != self.quarter / QUARTERS {
-            self.carried.push(Carried { second, latency, verdict });
+            self.carried.push(Carried { second, latency, kind, verdict });
         }
     }
 }

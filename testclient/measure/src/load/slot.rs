@@ -28,6 +28,10 @@ pub struct Slot {
     pub command: u32,
     /// Index of the server that is asked.
     pub server: u32,
+    /// Index of the server that was asked first. The request counts for it, even if another one answers.
+    pub first_server: u32,
+    /// Whether a retry went to another server.
+    pub has_moved: bool,
     /// The index of the socket that sends the request.
     pub port: u32,
     /// The number of attempts sent or queued.
@@ -76,6 +80,8 @@ impl Slot {
             kind: Kind::Other,
             command: 0,
             server: 0,
+            first_server: 0,
+            has_moved: false,
             port: port as u32,
             attempts: 0,
             restarts: 0,

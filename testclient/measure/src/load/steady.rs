@@ -97,6 +97,7 @@ impl Steady {
             window: Some(self.window),
             overload_restarts_max: 0,
             redraw_server: false,
+            fails_over: false,
             batch: self.batch as usize,
             plain_sockets: Some(self.sockets),
             ids: self.ids,

@@ -7,6 +7,7 @@
 //! not here: the interleaved rounds of `bench`, which cancel drift.
 
 use super::digest::{self, Kind, Load};
+use crate::access::Access;
 use crate::experiment::Experiment;
 use crate::result::{Phase, RunResult};
 use crate::statistics::{COVERAGE_MIN, Estimate, resampled_ratio};
@@ -15,8 +16,20 @@ use crate::verdict::{self, Tone};
 use crate::words;
 
 /// Settings that may differ between compared results, because they do not change what is measured.
-const HARMLESS_SETTINGS: [&str; 10] =
-    ["plan", "test client", "seed", "json", "html", "markdown", "csv", "hdr-log", "servers", "violet-binary"];
+/// The number of servers is compared for each load.
+const HARMLESS_SETTINGS: [&str; 11] = [
+    "cluster.nodes",
+    "plan",
+    "test client",
+    "seed",
+    "json",
+    "html",
+    "markdown",
+    "csv",
+    "hdr-log",
+    "servers",
+    "violet-binary",
+];
 /// Step settings (the part after the last dot) that may differ too, because they only select the loads or are compared
 /// as each load's timing.
 const HARMLESS_STEP_SETTINGS: [&str; 7] =
@@ -34,7 +47,7 @@ pub enum Measure {
     /// Correct replies per second.
     Goodput,
     /// A latency percentile, measured from the scheduled send time.
-    Percentile(f64),
+    Percentile(Access, f64),
     /// The fraction of sent requests that got a correct reply.
     Success,
     /// The servers' CPU time per correct reply.
@@ -115,7 +128,7 @@ impl Measure {
     pub fn name(self) -> String {
         match self {
             Self::Goodput => "goodput".to_owned(),
-            Self::Percentile(percent) => format!("p{percent}"),
+            Self::Percentile(part, percent) => part.figure(&format!("p{percent}")),
             Self::Success => "requests that end well".to_owned(),
             Self::Cost => "server CPU per request".to_owned(),
             Self::Wrong => "wrong answers".to_owned(),
@@ -128,7 +141,7 @@ impl Measure {
         match self {
             _ if figure.is_nan() => "-".to_owned(),
             Self::Goodput => words::rate(figure),
-            Self::Percentile(_) => words::latency(figure),
+            Self::Percentile(..) => words::latency(figure),
             Self::Success => words::percent(figure),
             Self::Cost => format!("{figure:.2} µs"),
             Self::Wrong => words::count(figure as u64),
@@ -144,8 +157,8 @@ impl Measure {
     fn of(self, phase: &Phase) -> Option<f64> {
         match self {
             Self::Goodput => Some(phase.good_per_second()),
-            Self::Percentile(percent) => {
-                let latency = digest::latency(phase, None, Kind::Corrected);
+            Self::Percentile(part, percent) => {
+                let latency = digest::latency_of(phase, part, Kind::Corrected);
                 let above = latency.all().0.len() as f64 * (1.0 - percent / 100.0);
                 (ANSWERS_ABOVE_MIN <= above).then(|| latency.ms(percent))
             }
@@ -160,12 +173,12 @@ impl Measure {
 
     /// The metric's per-second series, if results record one.
     fn by_second(self, phase: &Phase) -> Option<Vec<f64>> {
-        let of = |figure: fn(&crate::result::Second) -> f64| phase.seconds.iter().map(figure).collect();
+        let of = |figure: &dyn Fn(&crate::result::Second) -> f64| phase.seconds.iter().map(figure).collect();
         match self {
-            Self::Goodput => Some(of(|second| second.good as f64)),
-            Self::Percentile(50.0) => Some(of(|second| second.p50_ms)),
-            Self::Percentile(99.0) => Some(of(|second| second.p99_ms)),
-            Self::Percentile(_) | Self::Success | Self::Cost | Self::Wrong | Self::Check => None,
+            Self::Goodput => Some(of(&|second| second.good as f64)),
+            Self::Percentile(part, 50.0) => Some(of(&|second| part.in_second(second).p50_ms)),
+            Self::Percentile(part, 99.0) => Some(of(&|second| part.in_second(second).p99_ms)),
+            Self::Percentile(..) | Self::Success | Self::Cost | Self::Wrong | Self::Check => None,
         }
     }
 }
@@ -387,15 +400,11 @@ fn pair(first: &RunResult, name: &str, other: &RunResult, whole: Option<&str>, r
     for load in digest::loads(first) {
         let Some(partner) = partner(&load, &others) else { continue };
         let refused = whole.map(str::to_owned).or_else(|| setting_difference(&load, partner, rules));
-        let measures = [
-            Measure::Goodput,
-            Measure::Percentile(50.0),
-            Measure::Percentile(99.0),
-            Measure::Percentile(99.9),
-            Measure::Success,
-            Measure::Cost,
-        ];
-        for measure in measures {
+        let percentiles =
+            load.parts().iter().flat_map(|&part| [50.0, 99.0, 99.9].map(|at| Measure::Percentile(part, at)));
+        for measure in
+            [Measure::Goodput].into_iter().chain(percentiles).chain([Measure::Success, Measure::Cost])
+        {
             rows.extend(row(&load, partner, name, measure, refused.as_deref(), rules.tolerance));
         }
         rows.extend(wrong_row(&load, partner, name, refused.as_deref()));
@@ -448,7 +457,8 @@ fn spoiled(load: &Load, measure: Measure) -> Option<String> {
         return Some(format!("the generator was the bottleneck: {why}"));
     }
     let is_unreached = load.phases.iter().any(|phase| !phase.is_rate_reached());
-    (is_unreached && matches!(measure, Measure::Percentile(_))).then(|| "the rate was not reached".to_owned())
+    (is_unreached && matches!(measure, Measure::Percentile(..)))
+        .then(|| "the rate was not reached".to_owned())
 }
 
 fn row(
@@ -577,7 +587,7 @@ mod tests {
         let (first, slower) = (samples::repeats(5, 1.0, 0), samples::repeats(5, 0.8, 50));
         let worse = compare(first.clone(), slower.clone(), &rules());
         assert_eq!(verdict(&worse, "R16", Measure::Goodput), "worse");
-        assert_eq!(verdict(&worse, "R16", Measure::Percentile(99.0)), "worse");
+        assert_eq!(verdict(&worse, "R16", Measure::Percentile(Access::Reads, 99.0)), "worse");
         assert!(worse.is_worse());
         let better = compare(slower, first.clone(), &rules());
         assert_eq!(verdict(&better, "R16", Measure::Goodput), "better");
@@ -600,7 +610,7 @@ mod tests {
         let first = || samples::repeats(5, 1.0, 0);
         let check = |other: RunResult, expected: &str| {
             let found = compare(first(), other, &rules());
-            let text = verdict(&found, "R16", Measure::Percentile(99.0));
+            let text = verdict(&found, "R16", Measure::Percentile(Access::Reads, 99.0));
             assert!(text.starts_with("cannot be compared because ") && text.contains(expected), "{text}");
             assert!(!found.is_worse());
         };

@@ -10,7 +10,7 @@ use crate::table::Table;
 use crate::words;
 
 /// The table entry for a figure that the servers do not report.
-pub const NOT_REPORTED: &str = "not told";
+pub const NOT_REPORTED: &str = "unknown";
 
 /// Retransmissions between servers per request, if the servers report them.
 pub fn sent_again_per_request(phase: &Phase) -> Option<f64> {
@@ -83,7 +83,7 @@ mod tests {
         (cost.retransmissions, cost.bytes_sent, cost.datagrams_sent) = (None, None, Some(0));
         let partly = table(&digest::loads(&grid)).unwrap().text();
         let row: Vec<&str> = partly.lines().last().unwrap().split('|').map(str::trim).collect();
-        assert_eq!(&row[4..7], ["0.00", "not told", "not told"], "{partly}");
+        assert_eq!(&row[4..7], ["0.00", "unknown", "unknown"], "{partly}");
         grid.phases.iter_mut().for_each(|phase| phase.cost = None);
         assert!(table(&digest::loads(&grid)).is_none());
     }

@@ -1,8 +1,10 @@
-//! The tables of results as CSV, for spreadsheets and scripts: phases, seconds, operations, events.
+//! The tables of results as CSV, for spreadsheets and scripts: phases, seconds, operations, events, settings.
 //!
 //! One line a row, fields with commas, quotes or line ends in quotes, units in the headings, plain numbers. The first
 //! column names the result, since several may go into one set of files. What is not known is left empty.
+//! The column `settings` has those in which the results differ.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -11,6 +13,7 @@ use anyhow::{Context, Result};
 
 use super::cost;
 use super::digest::{self, Kind};
+use crate::experiment::Experiment;
 use crate::result::{Arrivals, Counts, Loop, Phase, RunResult};
 use crate::spread::Spread;
 
@@ -19,16 +22,16 @@ undecodable,datagrams,value_bytes";
 const PERCENTILES: [f64; 5] = [50.0, 90.0, 99.0, 99.9, 100.0];
 
 /// The files that [`write()`] creates.
-pub const FILES: [&str; 4] = ["phases.csv", "seconds.csv", "operations.csv", "events.csv"];
+pub const FILES: [&str; 5] = ["phases.csv", "seconds.csv", "operations.csv", "events.csv", "settings.csv"];
 
-/// Writes the four files into a directory, which is made if need be.
+/// Writes the files into a directory, which is made if need be.
 ///
 /// # Errors
 /// If a file cannot be written.
 pub fn write(directory: &Path, results: &[(String, RunResult)]) -> Result<()> {
     let cannot = |path: &Path| format!("cannot write {}", path.display());
     fs::create_dir_all(directory).with_context(|| cannot(directory))?;
-    let texts = [phases(results), seconds(results), operations(results), events(results)];
+    let texts = [phases(results), seconds(results), operations(results), events(results), settings(results)];
     for (name, text) in FILES.into_iter().zip(texts) {
         let path = directory.join(name);
         fs::write(&path, text).with_context(|| cannot(&path))?;
@@ -36,34 +39,59 @@ pub fn write(directory: &Path, results: &[(String, RunResult)]) -> Result<()> {
     Ok(())
 }
 
-/// Every phase, with its result's name as a CSV field.
-fn each(results: &[(String, RunResult)]) -> impl Iterator<Item = (String, &Phase)> {
-    results.iter().flat_map(|(name, result)| result.phases.iter().map(move |phase| (field(name), phase)))
+/// Every result, with its name and the settings that distinguish it as CSV fields.
+fn labelled(results: &[(String, RunResult)]) -> Vec<(String, String, &RunResult)> {
+    let all: BTreeSet<Experiment> = results.iter().map(|(_, result)| Experiment::of(result)).collect();
+    results
+        .iter()
+        .map(|(name, result)| (field(name), field(&Experiment::of(result).label(&all)), result))
+        .collect()
+}
+
+/// The same for every phase.
+fn each(results: &[(String, RunResult)]) -> impl Iterator<Item = (String, String, &Phase)> {
+    labelled(results).into_iter().flat_map(|(name, settings, result)| {
+        result.phases.iter().map(move |phase| (name.clone(), settings.clone(), phase))
+    })
+}
+
+fn settings(results: &[(String, RunResult)]) -> String {
+    let mut text = "result,setting,value\n".to_owned();
+    for (name, result) in results {
+        for (setting, value) in &result.settings {
+            let _ = writeln!(text, "{},{},{}", field(name), field(setting), field(value));
+        }
+    }
+    text
 }
 
 fn phases(results: &[(String, RunResult)]) -> String {
     let mut text = format!(
         "result,phase,group,at_s,window_s,format,loop,rate_per_s,arrivals,clients,servers,{COUNTS},answered_per_s,\
          good_per_s,{},{},lateness_p99_ms,generator_cores,server_cpu_us_per_good,resident_bytes,sent_again_per_request,caveats,\
-         server_datagrams_per_request,server_bytes_per_request\n",
+         server_datagrams_per_request,server_bytes_per_request,failover,settings\n",
         latency_headings("corrected"),
         latency_headings("raw"),
     );
-    for (result, phase) in results.iter().flat_map(|(name, result)| {
+    for (result, phase) in labelled(results).into_iter().flat_map(|(name, settings, result)| {
         let loads = digest::loads(result);
         let caveats = move |phase: &Phase| {
             let load = loads.iter().find(|load| load.phases.iter().any(|one| std::ptr::eq(*one, phase)));
             load.map_or(String::new(), |load| load.caveat_texts())
         };
-        result.phases.iter().map(|phase| ((field(name), caveats(phase)), phase)).collect::<Vec<_>>()
+        result
+            .phases
+            .iter()
+            .map(|phase| ((name.clone(), settings.clone(), caveats(phase)), phase))
+            .collect::<Vec<_>>()
     }) {
-        let (name, caveats) = result;
+        let (name, settings, caveats) = result;
         let corrected = digest::latency(phase, None, Kind::Corrected);
         let raw = digest::latency(phase, None, Kind::Raw);
         let resident = phase.cost.map(|cost| cost.resident_bytes);
         let _ = writeln!(
             text,
-            "{name},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{}",
+            "{name},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{},{settings}",
             field(&phase.name),
             field(&phase.group),
             phase.at_seconds,
@@ -84,6 +112,7 @@ fn phases(results: &[(String, RunResult)]) -> String {
             field(&caveats),
             known(phase.cost.and_then(|cost| cost::per_request(phase, cost.datagrams_sent?))),
             known(phase.cost.and_then(|cost| cost::per_request(phase, cost.bytes_sent?))),
+            phase.fails_over,
         );
     }
     text
@@ -91,13 +120,14 @@ fn phases(results: &[(String, RunResult)]) -> String {
 
 fn seconds(results: &[(String, RunResult)]) -> String {
     let mut text =
-        "result,phase,group,run_s,phase_s,offered,answered,good,timed_out,wrong,p50_ms,p99_ms,max_ms\n"
+        "result,phase,group,run_s,phase_s,offered,answered,good,timed_out,wrong,p50_ms,p99_ms,max_ms,\
+         read_p50_ms,read_p99_ms,write_p50_ms,write_p99_ms,settings\n"
             .to_owned();
-    for (name, phase) in each(results) {
+    for (name, settings, phase) in each(results) {
         for second in &phase.seconds {
             let _ = writeln!(
                 text,
-                "{name},{},{},{},{},{},{},{},{},{},{},{},{}",
+                "{name},{},{},{},{},{},{},{},{},{},{},{},{},{},{settings}",
                 field(&phase.name),
                 field(&phase.group),
                 phase.at_seconds + second.at as f64,
@@ -109,7 +139,10 @@ fn seconds(results: &[(String, RunResult)]) -> String {
                 second.wrong,
                 second.p50_ms,
                 second.p99_ms,
-                second.max_ms
+                second.max_ms,
+                [second.reads.p50_ms, second.reads.p99_ms, second.writes.p50_ms, second.writes.p99_ms]
+                    .map(|ms| known((0.0 < ms).then_some(ms)))
+                    .join(",")
             );
         }
     }
@@ -118,19 +151,19 @@ fn seconds(results: &[(String, RunResult)]) -> String {
 
 fn operations(results: &[(String, RunResult)]) -> String {
     let mut text = format!(
-        "result,phase,group,operation,{COUNTS},codes,{},{},{}\n",
+        "result,phase,group,operation,{COUNTS},codes,{},{},{},settings\n",
         latency_headings("corrected"),
         latency_headings("raw"),
         latency_headings("last_try")
     );
-    for (name, phase) in each(results) {
+    for (name, settings, phase) in each(results) {
         for (operation, seen) in &phase.operations {
             let of = |kind| latencies(phase, &digest::latency(phase, Some(operation), kind));
             let codes: Vec<String> =
                 seen.codes.iter().map(|(code, count)| format!("{code}:{count}")).collect();
             let _ = writeln!(
                 text,
-                "{name},{},{},{},{},{},{},{},{}",
+                "{name},{},{},{},{},{},{},{},{},{settings}",
                 field(&phase.name),
                 field(&phase.group),
                 field(operation),

@@ -4,6 +4,9 @@
 //! the repeats' histograms added up. Anything that could make a figure misleading is a caveat, and every report prints
 //! a load's caveats beside its figures. Deliberately not here: rendering, and comparisons between results.
 
+use std::collections::BTreeSet;
+
+use crate::access::Access;
 use crate::findings;
 use crate::result::{Counts, Loop, Phase, RunResult};
 use crate::spread::Spread;
@@ -164,6 +167,28 @@ impl<'a> Load<'a> {
         all
     }
 
+    /// Its reads and its writes, or all its requests if it has only one of the two.
+    pub fn parts(&self) -> &'static [Access] {
+        Access::parts(self.phases.iter().copied())
+    }
+
+    /// All repeats' latencies of some requests.
+    pub fn latency_of(&self, part: Access, kind: Kind) -> Spread {
+        let mut all = Spread::default();
+        self.phases.iter().for_each(|phase| all.merge(&latency_of(phase, part, kind)));
+        all
+    }
+
+    /// The median and the 99th percentile, of reads and writes apart.
+    pub fn latency_text(&self) -> String {
+        let text = |&part: &Access| {
+            let latency = self.latency_of(part, Kind::Corrected);
+            let [p50, p99] = [50.0, 99.0].map(|at| latency.text(at, words::latency));
+            format!("{} {p50}, p99 {p99}", part.figure("p50"))
+        };
+        self.parts().iter().map(text).collect::<Vec<_>>().join("; ")
+    }
+
     /// The operations that any repeat has.
     pub fn operations(&self) -> Vec<&'a str> {
         let mut names: Vec<&str> =
@@ -288,11 +313,19 @@ fn gathered<'a>(loads: &[&'a Load], of: impl Fn(&Caveat) -> String) -> Vec<(Stri
 
 /// A phase's latency distribution for one operation, or for all if `operation` is `None`.
 pub fn latency(phase: &Phase, operation: Option<&str>, kind: Kind) -> Spread {
+    latency_where(phase, kind, |name| operation.is_none_or(|operation| operation == name))
+}
+
+/// A phase's latency distribution for its reads, its writes or both.
+pub fn latency_of(phase: &Phase, part: Access, kind: Kind) -> Spread {
+    latency_where(phase, kind, |name| part.includes(name))
+}
+
+fn latency_where(phase: &Phase, kind: Kind, wanted: impl Fn(&str) -> bool) -> Spread {
     let mut all = Spread::default();
     if phase.is_summary() && kind == Kind::LastTry {
         return all;
     }
-    let wanted = |name: &str| operation.is_none_or(|operation| operation == name);
     for (_, operation) in phase.operations.iter().filter(|(name, _)| wanted(name)) {
         let answered = match kind {
             Kind::Corrected => &operation.corrected,
@@ -308,6 +341,18 @@ pub fn latency(phase: &Phase, operation: Option<&str>, kind: Kind) -> Spread {
 pub fn cost_us(phase: &Phase) -> Option<f64> {
     let cost = phase.cost.as_ref()?;
     (0 < phase.counts.good).then(|| 1e6 * cost.processor_seconds / phase.counts.good as f64)
+}
+
+/// Whether these loads failed over; `None` if there are none.
+pub fn failover<'a>(phases: impl IntoIterator<Item = &'a Phase>) -> Option<String> {
+    let (on, off): (Vec<&Phase>, Vec<&Phase>) = phases.into_iter().partition(|phase| phase.fails_over);
+    let groups: BTreeSet<&str> = on.iter().map(|phase| phase.group.as_str()).collect();
+    match (on.is_empty(), off.is_empty()) {
+        (true, true) => None,
+        (true, false) => Some("off, so each retry went to the same server".to_owned()),
+        (false, true) => Some("on, so each retry went to another server".to_owned()),
+        (false, false) => Some(format!("on in {}, and otherwise off", Vec::from_iter(groups).join(", "))),
+    }
 }
 
 /// Counts the misses and the other wrong answers.

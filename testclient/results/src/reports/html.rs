@@ -12,11 +12,15 @@ mod knee;
 mod memory;
 mod scaling;
 mod servers;
+mod standalone;
 mod svg;
 mod timeline;
+mod variants;
 
 pub use memory::{Trace, memory_charts};
 pub use scaling::scaling_charts;
+pub use standalone::write_charts;
+pub use variants::variant_charts;
 
 use std::fmt::Write as _;
 
@@ -30,7 +34,9 @@ use crate::table::Table;
 use crate::verdict::{Tone, Verdict};
 
 /// The style sheet of reports and their charts.
-pub const STYLE: &str = include_str!("html/style.css");
+pub const STYLE: &str = concat!(include_str!("html/chart.css"), include_str!("html/style.css"));
+/// The CSS classes of the curves that one chart can tell apart.
+pub const SERIES: [&str; 6] = ["l1", "l2", "l3", "l4", "l5", "l6"];
 
 /// A run's charts of rate and latency over time, with its events, and of each load's latency distribution. They are for a
 /// page that has this style sheet, and need no script.

@@ -98,6 +98,7 @@ fn seconds(recipe: &Recipe, draw: &mut Draw, offered: f64, answered: f64) -> Vec
             p50_ms: recipe.median_ms * (1.0 + 0.05 * draw.normal()) * slow.min(8.0),
             p99_ms: recipe.median_ms * (2.3 * recipe.sigma).exp() * slow,
             max_ms: recipe.median_ms * (3.5 * recipe.sigma).exp() * slow,
+            ..Second::default()
         }
     };
     (0..recipe.seconds).map(second).collect()
@@ -157,6 +158,8 @@ fn phase(recipe: &Recipe) -> Phase {
         timing: recipe.timing,
         servers: recipe.servers,
         batch: 1,
+        fails_over: false,
+        faulty_seconds: Vec::new(),
         datagrams_sent: Some(total.datagrams),
         counts: total,
         in_window: None,
@@ -202,6 +205,7 @@ fn result(name: &str, phases: Vec<Phase>) -> RunResult {
         arguments: vec!["run".to_owned(), name.to_owned()],
         started_unix_seconds: 1_796_083_199,
         seed: 42,
+        silent_servers: Vec::new(),
         settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
         servers: (0..servers).map(server).collect(),
         machines: vec![Machine {

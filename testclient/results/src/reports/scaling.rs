@@ -3,7 +3,8 @@
 //! Results with injected faults are excluded, since a cluster with a killed server is not equivalent to a smaller one.
 
 use super::cost;
-use super::digest::{Kind, Load, latency};
+use super::digest::{Kind, Load, latency_of};
+use crate::access::Access;
 use crate::result::{Loop, Phase, RunResult};
 use crate::table::Table;
 use crate::words;
@@ -72,8 +73,10 @@ pub fn table(phases: &[&Phase]) -> Table {
         "nodes",
         "runs",
         "good/s",
-        "p50 ms",
-        "p99 ms",
+        "read p50 ms",
+        "read p99 ms",
+        "write p50 ms",
+        "write p99 ms",
         "CPU µs/req",
         "RSS MiB/node",
         "datagrams/req",
@@ -93,6 +96,10 @@ pub fn table(phases: &[&Phase]) -> Table {
             let figures: Option<Vec<f64>> = runs.iter().map(|phase| figure(phase)).collect();
             figures.map_or(cost::NOT_REPORTED.to_owned(), |figures| mean_and_spread(&figures))
         };
+        let percentile = |part, at| match latency_of(runs[0], part, Kind::Corrected).is_empty() {
+            true => "-".to_owned(),
+            false => each(&|phase| Some(latency_of(phase, part, Kind::Corrected).ms(at))),
+        };
         let requests = |phase: &Phase| phase.counts.sent.max(1) as f64;
         table.row(vec![
             match runs[0].timing {
@@ -102,8 +109,10 @@ pub fn table(phases: &[&Phase]) -> Table {
             runs[0].servers.to_string(),
             runs.len().to_string(),
             each(&|phase| Some(phase.good_per_second())),
-            each(&|phase| Some(latency(phase, None, Kind::Corrected).ms(50.0))),
-            each(&|phase| Some(latency(phase, None, Kind::Corrected).ms(99.0))),
+            percentile(Access::Reads, 50.0),
+            percentile(Access::Reads, 99.0),
+            percentile(Access::Writes, 50.0),
+            percentile(Access::Writes, 99.0),
             each(&|phase| Some(phase.cost?.processor_seconds * 1e6 / requests(phase))),
             each(&|phase| Some(phase.cost?.resident_bytes as f64 / 1_048_576.0 / phase.servers as f64)),
             each(&|phase| Some(phase.cost?.datagrams_sent? as f64 / requests(phase))),
@@ -148,7 +157,7 @@ mod tests {
         assert!(row.contains("| 1000/s offered |     3 |    3 | 1000 ±0.00 |"), "{text}");
         assert!(row.contains("| 30.0 ±10.0 |"), "{text}");
         assert!(
-            row.contains("1.00 ±0.00 |") && row.ends_with("|      not told |  not told |       not told |"),
+            row.contains("1.00 ±0.00 |") && row.ends_with("|       unknown |   unknown |        unknown |"),
             "{text}"
         );
     }

@@ -6,6 +6,7 @@
 
 use super::cost;
 use super::digest::{self, Kind, Load};
+use crate::access::Access;
 use crate::cell::Cell;
 use crate::result::{Check, Event, Loop, Phase, RunResult};
 use crate::table::Table;
@@ -23,7 +24,8 @@ pub fn page(name: &str, result: &RunResult) -> String {
     let loads = digest::loads(result);
     if !loads.is_empty() {
         parts.push(brief_table(&loads).text());
-        let notes = digest::notes(&loads.iter().collect::<Vec<_>>());
+        let mut notes = digest::notes(&loads.iter().collect::<Vec<_>>());
+        notes.extend(digest::failover(&result.phases).map(|how| format!("Failover was {how}")));
         parts.extend((!notes.is_empty()).then(|| format!("  {}", notes.join("\n  "))));
     }
     if let Some(table) = cost::table(&loads) {
@@ -59,9 +61,10 @@ fn brief_table(loads: &[Load]) -> Table {
     let headings = ["load", "asked", "good", "p50", "p99", "p99.9", "failures", "note"];
     let mut table = Table::new(&headings, 1).with_words_last();
     for load in loads {
-        let [name, _, _, _, good, p50, p99, p999, _, failures, _, note] = key_row(load);
-        let asked = words::brief_timing(&load.first().timing);
-        table.row(vec![name, asked, good, p50, p99, p999, failures, note]);
+        for [name, timing, _, _, good, p50, p99, p999, _, failures, _, note] in key_rows(load) {
+            let asked = if timing.is_empty() { timing } else { words::brief_timing(&load.first().timing) };
+            table.row(vec![name, asked, good, p50, p99, p999, failures, note]);
+        }
     }
     table
 }
@@ -73,13 +76,24 @@ pub fn key_table(loads: &[Load]) -> Table {
         "note",
     ];
     let mut table = Table::new(&headings, 2).with_words_last();
-    for load in loads {
-        table.row(key_row(load).to_vec());
-    }
+    loads.iter().flat_map(key_rows).for_each(|row| table.row(row.to_vec()));
     table
 }
 
-/// One row of the key table.
+/// A load's row of the key table. If it has reads and writes, a row for each follows.
+fn key_rows(load: &Load) -> Vec<[String; 12]> {
+    let part_row = |&part: &Access| {
+        let mut row = <[String; 12]>::default();
+        let latency = load.latency_of(part, Kind::Corrected);
+        row[0] = if part == Access::Reads { "· reads" } else { "· writes" }.to_owned();
+        row[5..9].clone_from_slice(&[50.0, 99.0, 99.9, 100.0].map(|at| latency.text(at, words::latency)));
+        row
+    };
+    let parts = load.parts().iter().filter(|part| **part != Access::All);
+    std::iter::once(key_row(load)).chain(parts.map(part_row)).collect()
+}
+
+/// The key figures of all requests of a load.
 pub fn key_row(load: &Load) -> [String; 12] {
     let counts = load.counts();
     let latency = load.latency(None, Kind::Corrected);
@@ -215,6 +229,7 @@ pub fn settings(result: &RunResult) -> Vec<(String, String)> {
         ("seed".to_owned(), result.seed.to_string()),
         ("servers".to_owned(), result.servers.join(" ")),
     ];
+    rows.extend(digest::failover(&result.phases).map(|how| ("failover".to_owned(), how)));
     let known = |figure: Option<f64>| figure.map_or("unknown".to_owned(), |figure| format!("{figure:.2}"));
     for machine in &result.machines {
         let steal = machine.steal_share.map_or("unknown".to_owned(), words::percent);
@@ -228,7 +243,13 @@ pub fn settings(result: &RunResult) -> Vec<(String, String)> {
         );
         rows.push((format!("machine {}", machine.host), what));
     }
-    rows.extend(result.settings.iter().map(|(name, value)| (name.clone(), value.clone())));
+    rows.extend(
+        result
+            .settings
+            .iter()
+            .filter(|(name, _)| *name != "failover")
+            .map(|(name, value)| (name.clone(), value.clone())),
+    );
     rows
 }
 

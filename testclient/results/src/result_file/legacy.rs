@@ -161,6 +161,8 @@ impl Cell {
             timing: Loop::Closed { clients: self.clients },
             servers: result.servers.len(),
             batch: 1,
+            fails_over: false,
+            faulty_seconds: Vec::new(),
             datagrams_sent: Some(self.datagrams),
             counts,
             in_window: Some(InWindow {

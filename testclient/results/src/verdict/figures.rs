@@ -1,6 +1,6 @@
 //! The figures that the headline of a single run quotes.
 
-use crate::reports::digest::{self, Caveat, Kind, LOST, Load, RECOVERS, capitalised};
+use crate::reports::digest::{self, Caveat, LOST, Load, RECOVERS, capitalised};
 use crate::reports::knee::Knee;
 use crate::reports::scaling;
 use crate::result::{Check, Phase, RunResult};
@@ -47,15 +47,13 @@ fn speed_sentence(loads: &[Load]) -> Option<String> {
     if best.counts().answered == 0 {
         return None;
     }
-    let latency = best.latency(None, Kind::Corrected);
     // People quote this sentence, so it includes the caveats.
     let caveats: Vec<String> = best.caveats().into_iter().map(Caveat::quoted).collect();
     let caveat = if caveats.is_empty() { String::new() } else { format!(" ({})", caveats.join("; ")) };
     let which = if loads.len() == 1 { String::new() } else { format!("Highest in {}: ", best.name) };
     Some(format!(
-        "{which}{} successful requests per second; median latency {}, 99th percentile {}{caveat}.",
+        "{which}{} successful requests per second; {}{caveat}.",
         words::per_second(best.rate(Phase::good_per_second)),
-        latency.text(50.0, words::latency),
-        latency.text(99.0, words::latency),
+        best.latency_text(),
     ))
 }

@@ -4,7 +4,6 @@
 //! See "Client goals" in `docs/reference/benchmark-rows.md`.
 
 use anyhow::{Context, Result};
-use violet_cli_support::child;
 use violet_measure::bench::pipelined::{Change, Protocol, ThroughLibrary};
 use violet_measure::bench::{Peer, Pinning, is_installed, with_loopback_mtu};
 
@@ -16,11 +15,6 @@ use crate::bench::subjects::{self, FSYNC_ALWAYS, PORTS, REPLICAS, Running, Shard
 use crate::bench::turns::with_long_timeouts;
 use crate::servers::client_loads::{ClientLoad, Endpoint, Interface, memcached_stat};
 use crate::servers::own::Home;
-
-/// A Violet node's default `memory-mib`.
-const MEMCACHED_MIB: &str = "160";
-/// Commands that memcached takes from a connection before it turns to the next. Its default of 20 splits a pipeline.
-const MEMCACHED_COMMANDS_PER_EVENT: &str = "200";
 
 struct Side {
     series: &'static str,
@@ -141,23 +135,11 @@ impl Side {
         Ok(Self { series, load, endpoint, cluster, note: Some(note) })
     }
 
-    /// Starts memcached with one thread for each CPU that the calling thread may use.
     fn memcached(runner: &Runner<'_>, load: ClientLoad, port: u16) -> Result<Self> {
         if !is_installed(MEMCACHED) {
             return Err(skip("memcached is not installed"));
         }
-        let mut command = child::command(MEMCACHED);
-        command.args(["-l", "127.0.0.1", "-p", &port.to_string(), "-m", MEMCACHED_MIB]);
-        command.args([
-            "-t",
-            &std::thread::available_parallelism()?.to_string(),
-            "-R",
-            MEMCACHED_COMMANDS_PER_EVENT,
-        ]);
-        if rustix::process::geteuid().is_root() {
-            command.args(["-u", "root"]);
-        }
-        let cluster = subjects::tcp_server(MEMCACHED, command, &runner.directory, port)?;
+        let cluster = subjects::memcached(&runner.directory, port)?;
         let note = format!("memcached {}", memcached_stat(cluster.servers[0], "version")?);
         let protocol = load.memcached_protocol().context("memcached cannot take a native load")?;
         let endpoint = Endpoint { protocol, servers: cluster.servers.clone() };

@@ -46,7 +46,7 @@ pub fn measure_until_quiet(measure: impl FnMut() -> Run) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::super::report::progress_line;
-    use super::super::rows::select;
+    use super::super::rows::named;
     use super::super::sample::{BEST_CASE, Sample, VIOLET};
     use super::*;
     use crate::bench::noise::STEAL_SHARE_MAX;
@@ -54,7 +54,7 @@ mod tests {
     /// Each run is its ratios and its steal share. All runs must be used.
     #[track_caller]
     fn check(row: &str, runs: &[(&[f64], f64)], expected: &str) {
-        let (row, mut runs) = (select(&[row.to_owned()]).unwrap()[0], runs.iter());
+        let (row, mut runs) = (named(row).unwrap()[0], runs.iter());
         let sample = |series, rate| Sample { series, answered_per_second: rate, ..Sample::default() };
         let outcome = measure_until_quiet(|| {
             let (ratios, steal_share) = runs.next().unwrap();

@@ -125,6 +125,8 @@ impl Outcome {
             | Method::Storage(Storage::GetRate)
             | Method::Clients(..)
             | Method::Bulk(_)
+            | Method::Bursts(_)
+            | Method::Unloaded
             | Method::Strict(_) => baseline.map(|name| ratios[name]),
             Method::Storage(Storage::ColdLatency | Storage::SyncLatency) => added_latency(&samples),
             Method::Storage(Storage::Amplification(_)) => Summary::of(series(&samples, VIOLET).map(compared)),
@@ -215,7 +217,8 @@ fn ratios(samples: &[Sample]) -> BTreeMap<&'static str, Summary> {
 
 /// The least favourable comparison with a store, except that the 15-node goals on plain loopback are set against Valkey.
 fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<&'static str> {
-    let mut names: Vec<_> = ratios.keys().copied().filter(|name| *name != ECHO).collect();
+    let mut names: Vec<_> =
+        ratios.keys().copied().filter(|name| ![ECHO, WITHOUT_IO].contains(name)).collect();
     names.sort_by(|a, b| ratios[a].median.total_cmp(&ratios[b].median));
     match method {
         Method::Compare(Comparison { nodes: 15, mtu: None, .. }) => {
@@ -287,7 +290,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
             notes.push(format!("{name}: {refused} refused, {lost} lost"));
         }
     }
-    if matches!(method, Method::Compare(_) | Method::Memory) {
+    if matches!(method, Method::Compare(_) | Method::Memory | Method::Bursts(_) | Method::Unloaded) {
         let missing = Peer::ALL.into_iter().filter(|peer| series(samples, peer.name()).next().is_none());
         notes.extend(missing.map(|peer| format!("{} was not measured", peer.name())));
     }
@@ -296,7 +299,7 @@ fn caveats(method: Method, samples: &[Sample]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::rows::select;
+    use super::super::rows::named;
     use super::*;
 
     fn rates(series: &'static str, rates: &[f64]) -> Vec<Sample> {
@@ -305,7 +308,7 @@ mod tests {
 
     #[track_caller]
     fn check(row: &str, samples: &[Sample], median: Option<f64>, verdict: Verdict) {
-        let outcome = Outcome::of(select(&[row.to_owned()]).unwrap()[0], samples.to_vec());
+        let outcome = Outcome::of(named(row).unwrap()[0], samples.to_vec());
         assert_eq!((outcome.figure.map(|figure| figure.median), outcome.verdict), (median, verdict));
     }
 
@@ -313,8 +316,7 @@ mod tests {
     fn a_second_without_service_fails_a_steady_row() {
         check("steady-incr", &rates(VIOLET, &[3.0, 5.0]), Some(0.75), Verdict::Reached);
         check("steady-ttl", &rates(VIOLET, &[1.0, 7.0]), Some(0.25), Verdict::Missed);
-        let stalled =
-            Outcome::of(select(&["steady".to_owned()]).unwrap()[2], rates(VIOLET, &[0.0, 8.0, 0.0]));
+        let stalled = Outcome::of(named("steady").unwrap()[2], rates(VIOLET, &[0.0, 8.0, 0.0]));
         assert_eq!(stalled.verdict, Verdict::Failed);
         assert_eq!(stalled.notes, ["2 s without service", "violet: 0 refused, 0 lost"]);
     }
@@ -353,8 +355,8 @@ mod tests {
 
     #[test]
     fn client_rows_have_goals_and_use_the_faster_baseline() {
-        let rows = select(&["clients".to_owned()]).unwrap();
-        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (21, 18));
+        let rows = named("clients").unwrap();
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (28, 22));
         let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
         check("n15-d64-mtu", &samples, Some(1.0), Verdict::Reached);
         samples[0].fragments = 1;
@@ -402,7 +404,7 @@ mod tests {
 
     #[test]
     fn a_flood_reports_its_multiple_its_light_client_and_the_status_of_wrong_replies() {
-        let row = super::super::rows::select(&["goodput-n15".to_owned()]).unwrap()[0];
+        let row = super::super::rows::named("goodput-n15").unwrap()[0];
         let peak = Sample { answered_per_second: 90.0, ..Sample::of_quantity(PEAK, 100.0) };
         let flood = |goodput, light_client_share| Sample {
             sent_per_second: 315.0,

@@ -85,7 +85,9 @@ fn section(outcome: &Outcome) -> String {
         | Method::Overload(_)
         | Method::Strict(_)
         | Method::Clients(..)
-        | Method::Bulk(_) => table(outcome, &RATE_HEADINGS, rate_cells),
+        | Method::Bulk(_)
+        | Method::Bursts(_)
+        | Method::Unloaded => table(outcome, &RATE_HEADINGS, rate_cells),
         Method::LoadCommand | Method::SustainedOpen(_) | Method::SustainedBatches(_) | Method::Steady(_) => {
             table(outcome, &RATE_HEADINGS, rate_cells) + &timeline(&outcome.samples)
         }
@@ -108,7 +110,7 @@ fn table(outcome: &Outcome, headings: &[&str], cells: fn(&[&Sample]) -> Vec<Stri
     table.text()
 }
 
-const RATE_HEADINGS: [&str; 9] = [
+const RATE_HEADINGS: [&str; 11] = [
     "k ops/s",
     "k sent/s",
     "server µs",
@@ -118,6 +120,8 @@ const RATE_HEADINGS: [&str; 9] = [
     "lost",
     "fragments",
     "busiest server µs",
+    "p50 µs",
+    "p99 µs",
 ];
 
 fn rate_cells(samples: &[&Sample]) -> Vec<String> {
@@ -136,6 +140,8 @@ fn rate_cells(samples: &[&Sample]) -> Vec<String> {
         total(|sample| sample.lost),
         total(|sample| sample.fragments),
         median(|sample| sample.busiest_server_cpu_us_per_request, 2),
+        median(|sample| sample.p50_us, 1),
+        median(|sample| sample.p99_us, 1),
     ]
 }
 

@@ -6,6 +6,7 @@ use violet_client::Format;
 
 pub use crate::servers::client_loads::CLIENTS;
 use crate::servers::client_loads::{ClientLoad, Encrypted, Interface};
+use violet_measure::bench::BenchArguments;
 use violet_measure::bench::pipelined::Change;
 use violet_measure::load::IdKind;
 use violet_measure::workload::KeyOrder;
@@ -23,6 +24,24 @@ const STEADY: &str = "steady";
 /// Selects every row with a [`ClientLoad`], and [`OTHER_CLIENT_ROWS`].
 const CLIENT_ROWS: &str = "clients";
 const OTHER_CLIENT_ROWS: [&str; 3] = ["n1-d64", "n15-d64-mtu", "strict-batched"];
+/// The groups of plain `bench` and of `bench --cluster`.
+const NODE: &str = "node";
+const CLUSTER: &str = "cluster";
+/// Further groups, each with its rows.
+const GROUPS: [(&str, &str); 9] = [
+    (
+        NODE,
+        "unloaded bursts-8 bursts-100 bursts-1k bursts-10k mostly-get n1-d16 n1-d64 n1-d1-c256 overload-raw overload-protobuf get-4k",
+    ),
+    (CLUSTER, "n15-d1 n15-d1-c64 r64-n15 strict-etcd"),
+    ("saturation", "bursts-8 bursts-100 bursts-1k bursts-10k"),
+    ("small-window", "bursts-1k bursts-10k"),
+    ("plain-client", "n1-d1-c256"),
+    ("open-loop", "sustained-course"),
+    ("overload", "overload-raw overload-protobuf"),
+    ("batches", "n1-d16 n1-d64"),
+    ("disk", "puts-100 puts-1k log-100 log-1k"),
+];
 
 /// The target for a row's median.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -66,6 +85,18 @@ pub enum Method {
     Scale(usize, Scale),
     Course(Course),
     Bulk(Bulk),
+    Bursts(Bursts),
+    /// One request at a time, with the client on the server's CPU.
+    Unloaded,
+}
+
+/// One node under single requests in GSO bursts, against pipelines with as many in flight.
+#[derive(Clone, Copy, Debug)]
+pub struct Bursts {
+    pub value_bytes: usize,
+    pub get_percent: u32,
+    /// All servers log their writes, and fsync them later.
+    pub has_log: bool,
 }
 
 /// One pass over all keys, which is compared in keys per second.
@@ -269,6 +300,66 @@ pub const ROWS: &[Row] = &[
         what: "session IDs, writes at depth 64: mean / best second",
         method: Method::SustainedBatches(IdKind::Session),
         goal: Some(Goal::LosslessAtLeast(0.9)),
+    },
+    Row {
+        name: "unloaded",
+        what: "one node, one request at a time, on one CPU",
+        method: Method::Unloaded,
+        goal: None,
+    },
+    Row {
+        name: "bursts-8",
+        what: "one node, GSO bursts / pipelines, 8 B",
+        method: Method::Bursts(Bursts { value_bytes: 8, get_percent: 50, has_log: false }),
+        goal: None,
+    },
+    Row {
+        name: "bursts-100",
+        what: "one node, GSO bursts / pipelines, 100 B",
+        method: Method::Bursts(Bursts { value_bytes: 100, get_percent: 50, has_log: false }),
+        goal: None,
+    },
+    Row {
+        name: "bursts-1k",
+        what: "one node, GSO bursts / pipelines, 1,000 B",
+        method: Method::Bursts(Bursts { value_bytes: 1_000, get_percent: 50, has_log: false }),
+        goal: None,
+    },
+    Row {
+        name: "bursts-10k",
+        what: "one node, GSO bursts / pipelines, 10,000 B",
+        method: Method::Bursts(Bursts { value_bytes: 10_000, get_percent: 50, has_log: false }),
+        goal: None,
+    },
+    Row {
+        name: "mostly-get",
+        what: "the same with 100 B and 95% GETs",
+        method: Method::Bursts(Bursts { value_bytes: 100, get_percent: 95, has_log: false }),
+        goal: None,
+    },
+    Row {
+        name: "puts-100",
+        what: "the same with 100 B and only PUTs",
+        method: Method::Bursts(Bursts { value_bytes: 100, get_percent: 0, has_log: false }),
+        goal: None,
+    },
+    Row {
+        name: "puts-1k",
+        what: "the same with 1,000 B and only PUTs",
+        method: Method::Bursts(Bursts { value_bytes: 1_000, get_percent: 0, has_log: false }),
+        goal: None,
+    },
+    Row {
+        name: "log-100",
+        what: "puts-100 with --data and durability=buffered / appendfsync everysec",
+        method: Method::Bursts(Bursts { value_bytes: 100, get_percent: 0, has_log: true }),
+        goal: None,
+    },
+    Row {
+        name: "log-1k",
+        what: "puts-1k with those logs",
+        method: Method::Bursts(Bursts { value_bytes: 1_000, get_percent: 0, has_log: true }),
+        goal: None,
     },
     Row {
         name: "n1-d16",
@@ -791,19 +882,37 @@ pub const ROWS: &[Row] = &[
     },
 ];
 
-/// The named rows, or all of them.
-pub fn select(names: &[String]) -> Result<Vec<Row>> {
-    let mut rows = if names.is_empty() { ROWS.to_vec() } else { Vec::new() };
-    for name in names {
-        let is_named = |row: &&Row| row.name == name || row.group() == Some(name);
-        if !ROWS.iter().any(|row| is_named(&row)) {
-            let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
-            bail!(
-                "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {COURSE}, {SCALE}, {STEADY}, or {STORAGE}",
-                known.join(", ")
-            );
+/// The rows that the arguments select.
+pub fn select(arguments: &BenchArguments) -> Result<Vec<Row>> {
+    let mut rows = match &arguments.only[..] {
+        [] if arguments.goals => ROWS.to_vec(),
+        [] => named(if arguments.cluster { CLUSTER } else { NODE })?,
+        names => names.iter().map(|name| named(name)).collect::<Result<Vec<_>>>()?.concat(),
+    };
+    if let sizes @ [_, ..] = &arguments.value_bytes[..] {
+        let size_of =
+            |row: &Row| if let Method::Bursts(it) = row.method { Some(it.value_bytes) } else { None };
+        if let Some(size) = sizes.iter().find(|size| !rows.iter().any(|row| size_of(row) == Some(**size))) {
+            bail!("--value-bytes: no selected row sends bursts of {size} bytes; see --list");
         }
-        rows.extend(ROWS.iter().filter(is_named));
+        rows.retain(|row| size_of(row).is_some_and(|size| sizes.contains(&size)));
+    }
+    Ok(rows)
+}
+
+/// The row or the group with this name.
+pub fn named(name: &str) -> Result<Vec<Row>> {
+    let listed = GROUPS.iter().find(|(group, _)| *group == name).map_or("", |(_, rows)| rows);
+    let is_named = |row: &&Row| {
+        row.name == name || row.group() == Some(name) || listed.split(' ').any(|it| it == row.name)
+    };
+    let rows = Vec::from_iter(ROWS.iter().filter(is_named).copied());
+    if rows.is_empty() {
+        let known = ROWS.iter().map(|row| row.name).chain(GROUPS.map(|(group, _)| group));
+        bail!(
+            "unknown row \"{name}\"; choose from {}, {CLIENT_ROWS}, {COURSE}, {SCALE}, {STEADY}, or {STORAGE}",
+            Vec::from_iter(known).join(", ")
+        );
     }
     Ok(rows)
 }

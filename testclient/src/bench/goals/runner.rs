@@ -19,7 +19,7 @@ use violet_results::result_file;
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
 use super::sample::{self, ECHO, PEAK, Sample, VIOLET, rss_bytes};
-use super::{bulk, clients, course, steady, storage, strict};
+use super::{bulk, clients, course, one_node, steady, storage, strict};
 use crate::bench::subjects::{self, FSYNC_ALWAYS, PORTS, REPLICAS, Running};
 use crate::servers::client_loads::HEADER_BYTES;
 use crate::servers::own::Home;
@@ -46,10 +46,11 @@ pub struct Runner<'a> {
     pub sample: Duration,
 }
 
-struct Subject {
-    name: &'static str,
-    protocol: Protocol,
-    cluster: Running,
+/// A running server, and how it takes a load.
+pub struct Subject {
+    pub name: &'static str,
+    pub protocol: Protocol,
+    pub cluster: Running,
 }
 
 impl<'a> Runner<'a> {
@@ -87,6 +88,8 @@ impl<'a> Runner<'a> {
             Method::Compare(comparison) => self.compare(comparison),
             Method::Overload(format) => self.overload(format),
             Method::Memory => self.memory(),
+            Method::Bursts(bursts) => one_node::bursts(self, bursts),
+            Method::Unloaded => one_node::unloaded(self),
             Method::Storage(method) => return storage::measure(self, row, method),
             Method::Bulk(method) => return Outcome::of_measured(row, bulk::measure(self, method)),
             Method::Steady(method) => return Outcome::of_measured(row, steady::measure(self, method)),
@@ -115,6 +118,11 @@ impl<'a> Runner<'a> {
             clients: CLIENTS,
             depth: 64,
         }
+    }
+
+    /// The requests in flight in a closed loop of GSO bursts.
+    pub fn window(&self, workload: Workload) -> usize {
+        self.arguments.window.map_or(window(workload.value_bytes), |count| count as usize)
     }
 
     /// Runs interleaved rounds. Wrong replies in the warm-up round are an error, because its samples are discarded.
@@ -285,8 +293,7 @@ impl<'a> Runner<'a> {
             };
             let mut peaks = Vec::new();
             self.interleave(&mut [()], |(), round| {
-                let mut taken =
-                    take(PEAK, Pace::Closed { window: window(workload.value_bytes, false) }, 2 * round)?;
+                let mut taken = take(PEAK, Pace::Closed { window: self.window(workload) }, 2 * round)?;
                 peaks.push(taken[0].answered_per_second);
                 let rate =
                     OVERLOAD_FACTOR * Summary::of(peaks.iter().copied()).map_or(0.0, |peak| peak.median);
@@ -359,12 +366,12 @@ impl<'a> Runner<'a> {
 
 impl Subject {
     /// Runs `work`, checks that no process exited meanwhile, and names the subject in errors.
-    fn run<T>(&mut self, work: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
+    pub fn run<T>(&mut self, work: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
         let result = self.cluster.take_turn(|| work(&self.cluster));
         self.cluster.check().and(result).context(self.name)
     }
 
-    fn preload(&mut self, workload: Workload) -> Result<()> {
+    pub fn preload(&mut self, workload: Workload) -> Result<()> {
         let protocol = self.protocol;
         self.run(|cluster| Ok(Pipelined::new(protocol, &cluster.servers, workload, 0)?.preload()?))
     }

@@ -16,7 +16,7 @@ pub const VIOLET: &str = "violet";
 pub const PEAK: &str = "violet peak";
 /// The peer of the rows that one memcached can serve.
 pub const MEMCACHED: &str = "memcached";
-/// In a latency row, the same request where it does not wait for the disk.
+/// In a row of the disk, the same load without it.
 pub const WITHOUT_IO: &str = "violet without I/O";
 /// In a latency row, the system calls alone.
 pub const BARE_IO: &str = "bare I/O";
@@ -62,6 +62,9 @@ pub struct Sample {
     pub busiest_server_cpu_us_per_request: Option<f64>,
     pub generator_cpu_us_per_request: Option<f64>,
     pub packets_per_request: Option<f64>,
+    /// The latency of a whole pipeline.
+    pub p50_us: Option<f64>,
+    pub p99_us: Option<f64>,
     pub rss_bytes_per_key: Option<f64>,
     pub rss_growth_bytes_per_key: Option<f64>,
     /// What a row compares instead of a rate, such as `Storage::quantity`.
@@ -109,6 +112,9 @@ pub fn take_while(
             each_after.iter().zip(each_before).map(|(after, before)| after.saturating_sub(before)).max();
         let (seconds, used, tally) = ((ended - started).as_secs_f64(), after.since(&before), stream.tally());
         let each = |total: u64| (0 < tally.answered).then(|| total as f64 / tally.answered as f64);
+        let latency_us = |quantile| {
+            (!tally.latency.is_empty()).then(|| tally.latency.value_at_quantile(quantile) as f64 / 1e3)
+        };
         samples.push(Sample {
             series,
             sent_per_second: tally.sent as f64 / seconds,
@@ -121,6 +127,8 @@ pub fn take_while(
             busiest_server_cpu_us_per_request: busiest.and_then(|nanos| each(nanos / 1_000)),
             generator_cpu_us_per_request: each(own_after.saturating_sub(own_before) / 1_000),
             packets_per_request: each(used.packets),
+            p50_us: latency_us(0.5),
+            p99_us: latency_us(0.99),
             ..Sample::default()
         });
         tally.wrong = 0;

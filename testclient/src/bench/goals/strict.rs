@@ -159,7 +159,7 @@ impl Subject {
     }
 
     fn etcd(runner: &Runner<'_>, scratch: &Scratch) -> Result<Self> {
-        let start = || subjects::etcd_at(&scratch.join(""), &runner.directory, runner.arguments.port + PORTS);
+        let start = || subjects::etcd(&scratch.join(""), &runner.directory, runner.arguments.port + PORTS);
         let mut subject = Self { series: ETCD, cluster: runner.pinned(Pinning::Free, start)? };
         subject.run(|subject| Ok(EtcdLoad::preload(&subject.cluster.servers, workload(runner, 256, 1))?))?;
         Ok(subject)

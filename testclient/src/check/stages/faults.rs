@@ -160,6 +160,7 @@ pub fn crash(cluster: &mut Cluster) -> StageResult {
                 cluster.killed.push(victim);
             }
             ended.map_err(finding)?;
+            cluster.crashed.push((cluster.servers[victim], since));
         }
         cluster.note(format!("killed {} ({mode:?})", names(cluster, &victims)));
         let agreed = agreement(cluster, &survivors, survivors.len(), since)?;

@@ -75,8 +75,17 @@ fn add_seconds(sum: &mut Vec<Second>, part: Vec<Second>) {
         };
         let (answers, more) = (own.answered as f64, second.answered as f64);
         if 0.0 < answers + more {
-            own.p50_ms = (own.p50_ms * answers + second.p50_ms * more) / (answers + more);
+            // A median of zero stands for no requests.
+            let mean = |own: f64, other: f64| match own.min(other) {
+                0.0 => own.max(other),
+                _ => (own * answers + other * more) / (answers + more),
+            };
+            own.p50_ms = mean(own.p50_ms, second.p50_ms);
+            own.reads.p50_ms = mean(own.reads.p50_ms, second.reads.p50_ms);
+            own.writes.p50_ms = mean(own.writes.p50_ms, second.writes.p50_ms);
         }
+        own.reads.p99_ms = own.reads.p99_ms.max(second.reads.p99_ms);
+        own.writes.p99_ms = own.writes.p99_ms.max(second.writes.p99_ms);
         own.offered += second.offered;
         own.answered += second.answered;
         own.good += second.good;

@@ -163,6 +163,7 @@ fn phase_plan(order: &Order) -> PhasePlan {
         key_order: settings.key_order,
         route: settings.route,
         waits_ms: settings.waits_ms.clone(),
+        failover: settings.failover,
         in_flight_max: settings.in_flight_max,
         overload_restarts: 0,
         batch: settings.batch,

@@ -42,6 +42,8 @@ pub struct Settings {
     pub repeats: usize,
     /// The timeout of each attempt, in milliseconds. The length of the list is the number of attempts.
     pub waits_ms: Vec<u64>,
+    /// Whether a retry goes to another server, and silent servers are avoided.
+    pub failover: bool,
     /// The limit on requests in flight. Further requests are skipped and counted.
     pub in_flight_max: usize,
     /// The most requests per datagram, 1 to 64. Requests that are due together for one server are batched. Violet only.
@@ -65,6 +67,7 @@ impl Default for Settings {
             warm_up: 0.5,
             repeats: 1,
             waits_ms: vec![100, 200, 400, 800],
+            failover: false,
             in_flight_max: 8_192,
             batch: 1,
             threads: 1,
@@ -73,7 +76,7 @@ impl Default for Settings {
 }
 
 /// The TOML keys of [`Settings`].
-pub const SETTINGS: [&str; 15] = [
+pub const SETTINGS: [&str; 16] = [
     "format",
     "keys",
     "key-bytes",
@@ -86,6 +89,7 @@ pub const SETTINGS: [&str; 15] = [
     "warm-up",
     "repeats",
     "waits-ms",
+    "failover",
     "in-flight-max",
     "batch",
     "threads",

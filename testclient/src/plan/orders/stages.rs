@@ -52,6 +52,9 @@ pub fn carry_out(order: &CheckOrder, stop: &Stop, tell: &mut dyn FnMut(Checked))
                 tell(Checked::Ended { check: record.check(), lines: check::lines(record) })
             }
         });
+        for (server, at) in cluster.crashed.drain(..) {
+            tell(Checked::Killed { server, seconds_ago: at.elapsed().as_secs_f64() });
+        }
     }
     if order.removes_keys {
         cluster.remove_written()?;

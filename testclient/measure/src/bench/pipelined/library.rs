@@ -91,8 +91,4 @@ impl Stream for ThroughLibrary {
     fn tally(&mut self) -> &mut Tally {
         &mut self.load.tally
     }
-
-    fn local_ports(&self) -> Vec<u16> {
-        Vec::new()
-    }
 }

@@ -173,10 +173,6 @@ impl Transport for Resp {
     fn has_timed_out(&self, age: Duration) -> io::Result<bool> {
         if TIMEOUT < age { Err(ErrorKind::TimedOut.into()) } else { Ok(false) }
     }
-
-    fn udp_port(&self) -> Option<u16> {
-        None
-    }
 }
 
 fn command(words: &[&str]) -> String {

@@ -31,6 +31,9 @@ impl Engine<'_> {
             self.workload.on_unmatched(Unmatched { datagram, from, command });
             return self.count_unmatched(from, now, |counts| counts.undecodable += 1);
         };
+        if self.on_probe_reply(&response, now) {
+            return;
+        }
         let place = self.read_id(response.id);
         let Some((index, number)) = place.filter(|&(_, number)| number < self.next_number) else {
             self.workload.on_unmatched(Unmatched { datagram, from, command });
@@ -123,6 +126,9 @@ impl Engine<'_> {
         self.in_flight -= 1;
         self.fates[slot.number as usize % OUTCOMES_KEPT] =
             if slot.was_retried() { Fate::AnsweredAfterRetry } else { Fate::AnsweredAtOnce };
+        if let Some(failover) = self.failover.as_mut().filter(|_| !slot.has_moved) {
+            failover.hear(slot.server, now);
+        }
         let is_overload = response.status == Status::Overload;
         let wait_ms = response.overload_wait_ms.unwrap_or(0);
         if is_overload && self.slots[index].is_counted {
@@ -169,7 +175,7 @@ impl Engine<'_> {
             }
             counts.value_bytes += value_bytes;
         };
-        let server = &mut self.tally.servers[slot.server as usize];
+        let server = &mut self.tally.servers[slot.first_server as usize];
         change(&mut server.counts);
         server.latency.record(corrected);
         let operation = self.tally.of(slot.kind);
@@ -179,7 +185,7 @@ impl Engine<'_> {
         operation.raw.record(raw);
         operation.last_try.record(last_try);
         self.tally.without_version += u64::from(verdict == Verdict::GoodButVersion);
-        self.sheet.record(slot.due.saturating_sub(self.counts_from), corrected, Some(verdict));
+        self.sheet.record(slot.due.saturating_sub(self.counts_from), slot.kind, corrected, Some(verdict));
         if self.is_open && now < self.closes {
             self.tally.answers_in_window += 1;
             self.tally.good_in_window += u64::from(verdict.is_good());
@@ -194,10 +200,10 @@ impl Engine<'_> {
         self.fates[slot.number as usize % OUTCOMES_KEPT] = Fate::GivenUp;
         if slot.is_counted {
             let spent = Duration::from_nanos(now.saturating_sub(slot.due));
-            let (kind, server) = (slot.kind, slot.server as usize);
+            let (kind, server) = (slot.kind, slot.first_server as usize);
             self.tally.of(kind).unanswered.record(spent);
             self.tally.servers[server].latency.record(spent);
-            self.sheet.record(slot.due.saturating_sub(self.counts_from), spent, None);
+            self.sheet.record(slot.due.saturating_sub(self.counts_from), kind, spent, None);
             self.count(index, |counts| counts.timed_out += 1);
         }
         let _ = self.workload.on_end(index, End::TimedOut);

@@ -213,6 +213,7 @@ mod tests {
             window: None,
             overload_restarts_max: 1,
             redraw_server: false,
+            fails_over: false,
             batch: CLIENTS,
             plain_sockets: None,
             ids: crate::load::IdKind::Course,

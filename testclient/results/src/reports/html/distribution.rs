@@ -4,7 +4,8 @@
 //! would hide. A comparison has one chart per load, with a curve for each result.
 
 use super::svg::{Area, Panel, Scale};
-use super::{Reading, drawing, figure};
+use super::{Reading, SERIES, drawing, figure};
+use crate::access::Access;
 use crate::reports::digest::{self, Kind, Load};
 use crate::result::RunResult;
 use crate::spread::Spread;
@@ -29,17 +30,19 @@ pub fn section(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> Str
 
 /// The same without a heading.
 pub fn charts(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> String {
-    let one = |load: &Load| {
-        let latencies = [Kind::Corrected, Kind::Raw].map(|kind| load.latency(None, kind));
+    let one = |(load, part): (&Load, Access)| {
+        let (name, latencies) =
+            (part.of_load(&load.name), [Kind::Corrected, Kind::Raw].map(|kind| load.latency_of(part, kind)));
         let [corrected, raw] = &latencies;
         if corrected.is_empty() || load.first().is_summary() {
             return None;
         }
         let curves = [("l1", "corrected", corrected), ("l2", "raw", raw)];
         let legend = [("l1", "corrected"), ("l2", "raw")];
-        Some(figure(&load.name, &legend, &draw(&load.name, &curves), &caveats(&[load])))
+        Some(figure(&name, &legend, &draw(&name, &curves), &caveats(&[load])))
     };
-    let figures: Vec<String> = loads.iter().filter_map(one).collect();
+    let parts = loads.iter().flat_map(|load| load.parts().iter().map(move |part| (load, *part)));
+    let figures: Vec<String> = parts.filter_map(one).collect();
     match figures.is_empty() {
         true => String::new(),
         false => format!(
@@ -63,21 +66,7 @@ pub fn overlay(results: &[(String, RunResult)]) -> String {
             .filter_map(|(name, loads)| Some((*name, loads.iter().find(|other| other.name == load.name)?)))
             .filter(|(_, load)| !load.first().is_summary())
             .collect();
-        let latencies: Vec<(&str, Spread)> =
-            found.iter().map(|(name, load)| (*name, load.latency(None, Kind::Corrected))).collect();
-        if latencies.iter().any(|(_, latency)| latency.is_empty()) || latencies.len() < 2 {
-            continue;
-        }
-        let classes = ["l1", "l2", "l3"];
-        let curves: Vec<(&str, &str, &Spread)> =
-            latencies.iter().zip(classes).map(|((name, latency), class)| (class, *name, latency)).collect();
-        let legend: Vec<(&str, &str)> = curves.iter().map(|(class, name, _)| (*class, *name)).collect();
-        let caveats: Vec<String> = found
-            .iter()
-            .filter(|(_, load)| !load.caveats().is_empty())
-            .map(|(name, load)| format!("{name}: {}", load.caveat_words()))
-            .collect();
-        figures += &figure(&load.name, &legend, &draw(&load.name, &curves), &caveats);
+        figures += &overlaid(&found);
     }
     match figures.is_empty() {
         true => String::new(),
@@ -85,6 +74,25 @@ pub fn overlay(results: &[(String, RunResult)]) -> String {
             "<section><h2>Corrected latency by percentile</h2><div class=\"many\">{figures}</div></section>"
         ),
     }
+}
+
+/// The charts of several named measurements of one load, with a curve for each.
+pub fn overlaid(loads: &[(&str, &Load)]) -> String {
+    let [(_, first), _, ..] = loads else { return String::new() };
+    let doubtful = loads.iter().filter(|(_, load)| !load.caveats().is_empty());
+    let caveats: Vec<String> =
+        doubtful.map(|(name, load)| format!("{name}: {}", load.caveat_words())).collect();
+    let chart = |&part: &Access| {
+        let latencies: Vec<Spread> =
+            loads.iter().map(|(_, load)| load.latency_of(part, Kind::Corrected)).collect();
+        let legend: Vec<(&str, &str)> = SERIES.into_iter().zip(loads.iter().map(|(name, _)| *name)).collect();
+        let curves: Vec<_> =
+            legend.iter().zip(&latencies).map(|(&(class, name), latency)| (class, name, latency)).collect();
+        let name = part.of_load(&first.name);
+        (!latencies.iter().any(Spread::is_empty))
+            .then(|| figure(&name, &legend, &draw(&name, &curves), &caveats))
+    };
+    first.parts().iter().filter_map(chart).collect()
 }
 
 fn draw(name: &str, curves: &[(&str, &str, &Spread)]) -> String {

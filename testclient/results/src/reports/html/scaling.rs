@@ -5,7 +5,8 @@
 
 use super::svg::{Area, Panel, Scale};
 use super::{Reading, drawing, figure, table};
-use crate::reports::digest::{Kind, Load, cost_us, latency};
+use crate::access::Access;
+use crate::reports::digest::{Kind, Load, cost_us, latency_of};
 use crate::reports::scaling::HONEST;
 use crate::reports::{cost, scaling};
 use crate::result::{Phase, RunResult};
@@ -45,18 +46,7 @@ pub fn scaling_charts(phases: Vec<&Phase>) -> String {
 /// One chart per metric for a load that ran on several cluster sizes. `apart` is appended to each title.
 fn of_one_load(phases: &[&Phase], apart: &str, caveats: &[String]) -> String {
     let mut figures = String::new();
-    for (title, unit, of) in [
-        ("Server CPU per successful request", "µs", cost_us as fn(&Phase) -> Option<f64>),
-        ("Successful requests per second", "/s", |phase| Some(phase.good_per_second())),
-        ("Median latency", "ms", |phase| Some(latency(phase, None, Kind::Corrected).ms(50.0))),
-        ("99th percentile latency", "ms", |phase| Some(latency(phase, None, Kind::Corrected).ms(99.0))),
-        ("Server datagrams per request", "", |phase| cost::per_request(phase, phase.cost?.datagrams_sent?)),
-        ("Server bytes per request", "", |phase| cost::per_request(phase, phase.cost?.bytes_sent?)),
-        ("Resident memory of all servers", "MB", |phase| Some(phase.cost?.resident_bytes as f64 / 1e6)),
-        ("Retransmissions between servers per 1,000 requests", "", |phase| {
-            Some(1e3 * cost::sent_again_per_request(phase)?)
-        }),
-    ] {
+    let mut chart = |title: &str, unit: &str, of: &dyn Fn(&Phase) -> Option<f64>| {
         let steps = steps(phases, of);
         // A metric that is always zero gets no chart; the resource usage table already shows it.
         let is_something = steps.iter().flat_map(|step| &step.figures).any(|figure| 0.0 < *figure);
@@ -65,11 +55,24 @@ fn of_one_load(phases: &[&Phase], apart: &str, caveats: &[String]) -> String {
             let legend = [("l1", "mean"), ("base", "repeats and their spread")];
             figures += &figure(&title, &legend, &draw(&title, unit, &steps), caveats);
         }
+    };
+    chart("Server CPU per successful request", "µs", &cost_us);
+    chart("Successful requests per second", "/s", &|phase| Some(phase.good_per_second()));
+    for (title, at) in [("Median latency", 50.0), ("99th percentile latency", 99.0)] {
+        for &part in Access::parts(phases.iter().copied()) {
+            chart(&part.of_load(title), "ms", &|phase| Some(latency_of(phase, part, Kind::Corrected).ms(at)));
+        }
     }
+    chart("Server datagrams per request", "", &|phase| cost::per_request(phase, phase.cost?.datagrams_sent?));
+    chart("Server bytes per request", "", &|phase| cost::per_request(phase, phase.cost?.bytes_sent?));
+    chart("Resident memory of all servers", "MB", &|phase| Some(phase.cost?.resident_bytes as f64 / 1e6));
+    chart("Retransmissions between servers per 1,000 requests", "", &|phase| {
+        Some(1e3 * cost::sent_again_per_request(phase)?)
+    });
     figures
 }
 
-fn steps(phases: &[&Phase], of: fn(&Phase) -> Option<f64>) -> Vec<Step> {
+fn steps(phases: &[&Phase], of: &dyn Fn(&Phase) -> Option<f64>) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for phase in phases {
         let Some(figure) = of(phase) else { continue };

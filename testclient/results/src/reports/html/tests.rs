@@ -66,8 +66,8 @@ fn every_plot_has_its_place() {
     assert_eq!(count("timeline"), 2 * 4);
     assert_eq!(count("knee"), 2);
     assert_eq!(count("grid"), 2);
-    assert_eq!(count("scaling"), 8);
-    assert_eq!(count("distribution"), 5 + 8 + 1 + 4);
+    assert_eq!(count("scaling"), 10);
+    assert_eq!(count("distribution"), 2 * (5 + 8 + 1 + 4));
     assert_eq!(count("servers"), 5 + 8 + 1 + 3);
     assert!(page.contains("Compare the cost per request instead"));
     assert!(page.contains("<strong>127.0.0.1:4413 stands out</strong>"));
@@ -82,9 +82,11 @@ fn a_caveat_stands_with_every_figure_that_it_is_about() {
     let figures: Vec<&str> =
         page.split("<figure>").skip(1).map(|rest| rest.split("</figure>").next().unwrap()).collect();
     assert!(figures.iter().all(|figure| figure.contains("Incomplete")));
-    let of_last: Vec<&&str> =
-        figures.iter().filter(|figure| figure.contains("search · 90,000 /s</h3>")).collect();
-    assert_eq!(of_last.len(), 2);
+    let of_last: Vec<&&str> = figures
+        .iter()
+        .filter(|figure| figure.split("</h3>").next().unwrap().contains("search · 90,000 /s"))
+        .collect();
+    assert_eq!(of_last.len(), 3);
     assert!(
         of_last
             .iter()
@@ -147,6 +149,6 @@ fn loads_that_are_timed_otherwise_are_no_repeats_of_one_size() {
         phase
     }));
     let page = super::page(&[("both".to_owned(), result)]);
-    assert_eq!(page.matches("data-plot=\"scaling\"").count(), 8 + 7, "nothing is not drawn");
+    assert_eq!(page.matches("data-plot=\"scaling\"").count(), 10 + 9, "nothing is not drawn");
     assert!(page.contains("Server CPU per successful request (closed, 7 clients)"));
 }

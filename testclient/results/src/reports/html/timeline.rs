@@ -8,7 +8,8 @@ use std::fmt::Write as _;
 
 use super::svg::{Area, Panel, Scale, round_step, width_of};
 use super::{Reading, drawing, escape, figure};
-use crate::result::{Event, Loop, Phase, RunResult, Second};
+use crate::access::Access;
+use crate::result::{Event, Loop, Percentiles, Phase, RunResult, Second};
 use crate::words;
 
 /// The horizontal space per point of a curve, in SVG units.
@@ -25,8 +26,8 @@ struct Point {
     offered: f64,
     answered: f64,
     good: f64,
-    p50_ms: f64,
-    p99_ms: f64,
+    /// The latency of each of the chart's [`parts`].
+    parts: Vec<(Access, Percentiles)>,
     max_ms: f64,
     timed_out: u64,
     wrong: u64,
@@ -66,16 +67,27 @@ pub fn chart(result: &RunResult, caveats: &[String]) -> String {
         ));
     }
     let both = draw(result, &full) + &draw(result, &layout("narrow", 400.0, 56.0, 150.0));
-    let legend = [
-        ("l-ref", "offered"),
-        ("l1-broad", "answered"),
-        ("l3", "good"),
-        ("l1", "p50"),
-        ("l2", "p99"),
-        ("l4", "longest"),
-    ];
+    let names: Vec<_> = parts(result).iter().flat_map(|&part| curves(part)).collect();
+    let mut legend = vec![("l-ref", "offered"), ("l1-broad", "answered"), ("l3", "good")];
+    legend.extend(names.iter().map(|(class, name)| (*class, name.as_str())).chain([("l4", "longest")]));
     let figure = figure("Request rate and corrected latency over time", &legend, &both, &notes);
     figure + &events(result)
+}
+
+/// Reads and writes, if the run has both and its seconds record them apart.
+fn parts(result: &RunResult) -> &'static [Access] {
+    let is_recorded = result.phases.iter().flat_map(|phase| &phase.seconds).any(|it| 0.0 < it.reads.p50_ms);
+    if is_recorded { Access::parts(&result.phases) } else { &[Access::All] }
+}
+
+/// The CSS classes and names of a part's p50 and p99.
+fn curves(part: Access) -> [(&'static str, String); 2] {
+    let [p50, p99] = match part {
+        Access::All => ["l1", "l2"],
+        Access::Reads => ["l1", "l5"],
+        Access::Writes => ["l6", "l2"],
+    };
+    [(p50, part.figure("p50")), (p99, part.figure("p99"))]
 }
 
 fn events(result: &RunResult) -> String {
@@ -103,12 +115,13 @@ fn events(result: &RunResult) -> String {
 }
 
 fn draw(result: &RunResult, layout: &Layout) -> String {
+    let parts = parts(result);
     let phases: Vec<Vec<Point>> = result
         .phases
         .iter()
         .map(|phase| {
             let seconds = shown(phase).chunks(layout.seconds_per_point);
-            seconds.map(|some| point(phase.at_seconds, phase.window_seconds, some)).collect()
+            seconds.map(|some| point(phase.at_seconds, phase.window_seconds, some, parts)).collect()
         })
         .collect();
     let points: Vec<&Point> = phases.iter().flatten().collect();
@@ -118,12 +131,15 @@ fn draw(result: &RunResult, layout: &Layout) -> String {
     let x = Scale::linear(span(result), (left, right));
     let most = points.iter().flat_map(|point| [point.offered, point.answered]).fold(0.0, f64::max);
     let mut rates = Panel::new(first, x, Scale::linear((0.0, most * 1.05), (first.bottom, first.top)));
-    let tails = points.iter().flat_map(|point| [point.p50_ms, point.max_ms]).filter(|ms| 0.0 < *ms);
+    let tails = points
+        .iter()
+        .flat_map(|point| point.parts.iter().map(|(_, it)| it.p50_ms).chain([point.max_ms]))
+        .filter(|ms| 0.0 < *ms);
     let ends = tails.fold((f64::INFINITY, 0.0_f64), |(low, high), ms| (low.min(ms), high.max(ms)));
     let mut latencies = Panel::new(second, x, Scale::log(ends, (second.bottom, second.top)));
     for panel in [&mut rates, &mut latencies] {
         shade_phases(panel, result);
-        bands(panel, result);
+        bands(panel, &result.events);
     }
     phase_names(&mut rates, result);
     rates.y_axis("requests /s", short_rate);
@@ -142,12 +158,14 @@ fn draw(result: &RunResult, layout: &Layout) -> String {
         rates.curve("l3", "good", &of(|point| point.good));
         rates.curve("l-ref", "offered", &of(|point| point.offered));
         let known = |ms: f64| if 0.0 < ms { ms } else { f64::NAN };
-        let known = |figure: fn(&Point) -> f64| {
+        let known = |figure: &dyn Fn(&Point) -> f64| {
             points.iter().map(|point| (point.at, known(figure(point)))).collect::<Vec<_>>()
         };
-        latencies.curve("l4", "longest", &known(|point| point.max_ms));
-        latencies.curve("l2", "p99", &known(|point| point.p99_ms));
-        latencies.curve("l1", "p50", &known(|point| point.p50_ms));
+        latencies.curve("l4", "longest", &known(&|point| point.max_ms));
+        for (index, [p50, p99]) in parts.iter().map(|&part| curves(part)).enumerate() {
+            latencies.curve(p99.0, &p99.1, &known(&|point| point.parts[index].1.p99_ms));
+            latencies.curve(p50.0, &p50.1, &known(&|point| point.parts[index].1.p50_ms));
+        }
     }
     rates.base();
     latencies.base();
@@ -178,9 +196,13 @@ fn area(left: f64, right: f64, top: f64, height: f64) -> Area {
     Area { left, top, right, bottom: top + height }
 }
 
-fn point(phase_at: f64, window: f64, seconds: &[Second]) -> Point {
+fn point(phase_at: f64, window: f64, seconds: &[Second], parts: &[Access]) -> Point {
     let count = seconds.len() as f64;
-    let mean = |figure: fn(&Second) -> f64| seconds.iter().map(figure).sum::<f64>() / count;
+    let of_part = |&part: &Access| {
+        let known = || seconds.iter().map(|second| part.in_second(second)).filter(|it| 0.0 < it.p50_ms);
+        let p50_ms = known().map(|it| it.p50_ms).sum::<f64>() / known().count().max(1) as f64;
+        (part, Percentiles { p50_ms, p99_ms: known().map(|it| it.p99_ms).fold(0.0, f64::max) })
+    };
     // No requests start after the window, and its last second may be partial.
     let inside = |second: &Second| (window - second.at as f64).clamp(0.0, 1.0);
     let length: f64 = seconds.iter().map(inside).sum();
@@ -194,8 +216,7 @@ fn point(phase_at: f64, window: f64, seconds: &[Second]) -> Point {
         offered: rate(|second| second.offered),
         answered: rate(|second| second.answered),
         good: rate(|second| second.good),
-        p50_ms: mean(|second| second.p50_ms),
-        p99_ms: worst(|second| second.p99_ms),
+        parts: parts.iter().map(of_part).collect(),
         max_ms: worst(|second| second.max_ms),
         timed_out: seconds.iter().map(|second| second.timed_out).sum(),
         wrong: seconds.iter().map(|second| second.wrong).sum(),
@@ -212,13 +233,17 @@ fn reading(point: &Point, x: &Scale) -> Reading {
             words::rate(point.good)
         ),
     };
-    let mut text = format!(
-        "{}: {rates}; p50 {}, p99 {}, max {}",
-        words::seconds(point.at),
-        words::latency(point.p50_ms),
-        words::latency(point.p99_ms),
-        words::latency(point.max_ms)
-    );
+    let mut text = format!("{}: {rates}; ", words::seconds(point.at));
+    for (part, it) in &point.parts {
+        let _ = write!(
+            text,
+            "{} {}, p99 {}, ",
+            part.figure("p50"),
+            words::latency(it.p50_ms),
+            words::latency(it.p99_ms)
+        );
+    }
+    let _ = write!(text, "max {}", words::latency(point.max_ms));
     for (count, what) in [(point.timed_out, "timed out"), (point.wrong, "wrong")] {
         if 0 < count {
             let _ = write!(text, "; {} {what}", words::count(count));
@@ -244,7 +269,8 @@ fn x_span(result: &RunResult) -> f64 {
     end - start
 }
 
-fn short_rate(rate: f64) -> String {
+/// A rate as the label of a tick.
+pub fn short_rate(rate: f64) -> String {
     match rate {
         rate if 10_000.0 <= rate => format!("{}k", words::count((rate / 1e3).round() as u64)),
         rate => words::count(rate as u64),
@@ -278,8 +304,9 @@ fn phase_names(panel: &mut Panel, result: &RunResult) {
     }
 }
 
-fn bands(panel: &mut Panel, result: &RunResult) {
-    for event in &result.events {
+/// Draws each event as a band across the panel.
+pub fn bands(panel: &mut Panel, events: &[Event]) {
+    for event in events {
         let ends = [event.at_seconds, event.at_seconds + event.for_seconds].map(|at| panel.x.at(at));
         let (top, bottom) = (panel.area.top, panel.area.bottom);
         if 0.0 < event.for_seconds {
@@ -332,13 +359,17 @@ mod tests {
     fn rates_end_with_the_load_and_do_not_fall_to_nothing_behind_it() {
         let second =
             |at, answered| Second { at, answered, offered: answered, p50_ms: 1.0, ..Second::default() };
-        assert_eq!(point(10.0, 2.5, &[second(1, 100)]).answered, 100.0);
-        assert_eq!(point(10.0, 2.5, &[second(2, 50)]).answered, 100.0, "half a second");
-        let behind = point(10.0, 2.5, &[second(3, 7)]);
+        assert_eq!(point(10.0, 2.5, &[second(1, 100)], &[Access::All]).answered, 100.0);
+        assert_eq!(point(10.0, 2.5, &[second(2, 50)], &[Access::All]).answered, 100.0, "half a second");
+        let behind = point(10.0, 2.5, &[second(3, 7)], &[Access::All]);
         assert!(behind.answered.is_nan());
-        assert_eq!((behind.at, behind.p50_ms), (13.5, 1.0));
+        assert_eq!((behind.at, behind.parts[0].1.p50_ms), (13.5, 1.0));
         let text = reading(&behind, &Scale::linear((0.0, 20.0), (0.0, 100.0))).text;
         assert!(text.contains("after the load; p50 1.00 ms"), "{text}");
-        assert_eq!(point(0.0, 2.0, &[second(1, 80), second(2, 9)]).answered, 80.0, "several in a point");
+        assert_eq!(
+            point(0.0, 2.0, &[second(1, 80), second(2, 9)], &[Access::All]).answered,
+            80.0,
+            "several in a point"
+        );
     }
 }

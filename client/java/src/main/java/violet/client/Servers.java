@@ -85,9 +85,7 @@ final class Servers {
         try {
             byte[] bytes = Input.read(path, FILE_BYTES_MAX);
             if (Bytes.startsWith(bytes, new byte[] {-1, -2}) || Bytes.startsWith(bytes, new byte[] {-2, -1})) {
-                // Unix tools append a newline as one byte.
-                int length = bytes[bytes.length - 1] == '\n' ? bytes.length & ~1 : bytes.length;
-                return StandardCharsets.UTF_16.newDecoder().decode(ByteBuffer.wrap(bytes, 0, length)).toString();
+                return StandardCharsets.UTF_16.newDecoder().decode(ByteBuffer.wrap(bytes)).toString();
             }
             // Invalid UTF-8 is harmless in a comment, and an error of its line elsewhere.
             return new String(bytes, StandardCharsets.UTF_8).replaceFirst("^\ufeff", "");
