@@ -31,6 +31,12 @@ impl Networks {
         self.list.is_empty()
     }
 
+    /// Whether a listed source address is unlikely to be a victim's. A network of all addresses vouches for none.
+    #[must_use]
+    pub fn vouches_for_sources(&self) -> bool {
+        !self.is_empty() && self.list.iter().all(|(_, prefix)| 0 < *prefix)
+    }
+
     /// Whether the operator has chosen: a list, or `any`.
     #[must_use]
     pub fn is_set(&self) -> bool {
