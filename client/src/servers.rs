@@ -216,6 +216,20 @@ pub fn find_in_file_for(path: &str, text: &str, family: Family) -> Result<Found,
     Ok(parse_lines(path, text, Some(family), &look_up)?.found())
 }
 
+/// The addresses of each entry of a file in their order, or why it does not resolve.
+///
+/// # Errors
+/// If the list is invalid or empty.
+#[doc(hidden)]
+pub fn find_each(path: &str, text: &str) -> Result<Vec<Result<Vec<SocketAddr>, ServersError>>, ServersError> {
+    let Parsed { hosts, mut unknown } = parse_lines(path, text, None, &look_up)?;
+    let found = |host: Host| match host.addresses.is_empty() {
+        true => Err(unknown.remove(0)),
+        false => Ok(Family::V4.select(host.addresses)),
+    };
+    Ok(hosts.into_iter().map(found).collect())
+}
+
 fn parse_lines(
     path: &str,
     text: &str,

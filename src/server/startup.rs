@@ -360,20 +360,11 @@ pub fn listed_at(config: &Config, index: usize) -> Result<SocketAddr, BootError>
         return Err(BootError::IndexWithoutServers);
     };
     let given = path.to_string_lossy();
-    let listed = servers::find_in_file_for(&given, &list_text(path)?, Family::V4)?;
-    if let Some(error) = listed.unknown.into_iter().next() {
-        // An unresolved entry would shift the positions.
-        return Err(BootError::IndexUnresolved(error));
-    }
-    let entries: Vec<_> =
-        listed.servers.chunk_by(|a, b| a.name == b.name && a.address != b.address).collect();
-    let addresses = entries.get(index).into_iter().copied().flatten().map(|server| server.address);
-    let address = addresses.min_by_key(|address| is_elsewhere(*address));
-    address.ok_or_else(|| BootError::IndexOutOfRange {
-        index,
-        last: entries.len() - 1,
-        list: given.into_owned(),
-    })
+    let entries = servers::find_each(&given, &list_text(path)?)?;
+    let out_of_range =
+        BootError::IndexOutOfRange { index, last: entries.len() - 1, list: given.into_owned() };
+    let addresses = entries.into_iter().nth(index).transpose().map_err(BootError::IndexUnresolved)?;
+    addresses.into_iter().flatten().min_by_key(|address| is_elsewhere(*address)).ok_or(out_of_range)
 }
 
 /// The seed list, one entry per line. As for the clients, the setting is a file or comma-separated addresses.
