@@ -145,7 +145,7 @@ fn the_exit_code_stays_when_nobody_can_take_the_message() {
 fn mistakes_are_2_and_one_clear_line() {
     let long_key = "k".repeat(251);
     let mistakes: &[&[&str]] = &[
-        &["get", "key"],
+        &["wipeout"],
         &["--servers", "no-such-file", "get", "key"],
         &["--servers", "127.0.0.1:0", "get", "key"],
         &["--servers", "127.0.0.1:9", "get", &long_key],
@@ -158,7 +158,7 @@ fn mistakes_are_2_and_one_clear_line() {
     let shown: String = mistakes.iter().map(|arguments| run("SERVER", arguments, b"")).collect();
     expect![[r#"
         out: ""
-        err: "violet-client: no servers; give --servers FILE or HOST:PORT[,...], or set VIOLET_SERVERS\n"
+        err: "violet-client: no servers; administrative commands have no default, so give --servers FILE or HOST:PORT[,...], or set VIOLET_SERVERS\n"
         exit: 2
         out: ""
         err: "violet-client: \"no-such-file\" is neither an existing file nor HOST:PORT\n"

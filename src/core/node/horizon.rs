@@ -20,6 +20,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct Horizon {
     states: Arc<ReplicaStates>,
     replica: Arc<Replica>,
+    started_at: Instant,
     current: AtomicU64,
     highest: AtomicU64,
     /// The local time at which the horizon was last computed.
@@ -37,6 +38,7 @@ impl Horizon {
         Self {
             states: Arc::clone(&base.states),
             replica: Arc::clone(&base.replica),
+            started_at: base.clock.latest(boot.now),
             current: AtomicU64::new(0),
             highest: AtomicU64::new(0),
             computed_at: boot.now.as_nanos().into(),
@@ -44,6 +46,11 @@ impl Horizon {
             purged_elsewhere: AtomicU64::new(0),
             purged_before_join: AtomicU64::new(0),
         }
+    }
+
+    /// The cluster time at which this process started.
+    pub(super) fn started_at(&self) -> Instant {
+        self.started_at
     }
 
     /// Tombstones before this are eligible for GC.

@@ -21,7 +21,7 @@ pub fn check(input: &[u8]) -> Option<()> {
                 assert_eq!(dump_line::parse(&line), Ok(Line::Record(record)));
             }
             Ok(None) => return Some(()),
-            Err(BadLine { number, reason }) => {
+            Err(BadLine { number, reason, .. }) => {
                 assert!((1..=lines.count() as u64 + 1).contains(&number));
                 assert!(!reason.contains(char::is_control), "not a one-line message: {reason:?}");
                 return None;

@@ -6,6 +6,7 @@ mod caches;
 mod capacity;
 mod failures;
 mod leaves;
+mod moving_in;
 mod node;
 mod partial;
 mod restarts;

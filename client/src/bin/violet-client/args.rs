@@ -19,6 +19,9 @@ pub use items::{CountArguments, ItemCommand, StoreArguments};
 use violet_cli_support::manual::Print;
 use violet_client::{Format, RetryPolicy};
 
+/// Where `violet serve` listens by default.
+const DEFAULT_SERVER: &str = "127.0.0.1:4410";
+
 const AFTER_HELP: &str = "\
 Commands marked (course) are those of the course protocol, and work with any
 course server, for keys of up to 32 bytes and without the options for items.
@@ -69,7 +72,8 @@ Exit codes:
 #[command(name = "violet-client", after_help = AFTER_HELP, max_term_width = 80)]
 #[command(version = violet_cli_support::release::VERSION, long_version = violet_cli_support::version_with_commit!())]
 pub struct Arguments {
-    /// A file with one HOST:PORT per line, or HOST:PORT[,HOST:PORT...]
+    /// A file with one HOST:PORT per line, or HOST:PORT[,HOST:PORT...]. The default is 127.0.0.1:4410, except for
+    /// administrative commands
     #[arg(long, short, env = "VIOLET_SERVERS", global = true, value_name = "LIST")]
     pub servers: Option<String>,
 
@@ -270,6 +274,9 @@ pub enum Command {
     /// Keys written after the dump are left alone, and so are deleted keys that still have a tombstone; see --replace and --missing. A hand-written line such as
     /// {"key":"color","value":"red"} overwrites its key, and the last such line wins. An empty, truncated or incomplete dump is
     /// loaded as far as it goes, and the exit code is 2.
+    ///
+    /// To move in from Redis or memcached while an application writes to both stores, use --as-of. The exit code is 4 if
+    /// the cluster lacks the tombstone of a later delete.
     Load(LoadArguments),
     /// Back up a running cluster into a directory
     ///
@@ -443,6 +450,17 @@ impl Arguments {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.into()));
             error
         })
+    }
+
+    /// The value of `--servers`, or a default node's address. An administrative command must not hit a node by accident.
+    pub fn server_list(&self) -> Result<String, &'static str> {
+        match &self.servers {
+            Some(list) => Ok(list.clone()),
+            None if self.command.is_administrative() => Err(
+                "no servers; administrative commands have no default, so give --servers FILE or HOST:PORT[,...], or set VIOLET_SERVERS",
+            ),
+            None => Ok(DEFAULT_SERVER.into()),
+        }
     }
 
     /// The retries that were asked for, if any.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::dump_line::from_hex;
+use super::dump_line::{EXPECTED_VERSION, from_hex, version_of};
 use violet_cli_support::json;
 use violet_client::{Command, Counter, Entry, Format};
 
@@ -53,7 +53,7 @@ impl BatchLine {
             Op::Touch => line.ttl = fields.ttl()?,
             Op::Set | Op::Add | Op::Replace | Op::Cas(_) => {
                 line.value = fields.bytes("value")?;
-                line.version = fields.number("version")?.unwrap_or(0);
+                line.version = version_of(fields.number("version")?.unwrap_or(0)).ok_or(EXPECTED_VERSION)?;
                 line.ttl = fields.ttl()?;
             }
             Op::Increment | Op::Decrement => {

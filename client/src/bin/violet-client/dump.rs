@@ -20,7 +20,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use super::report::Failure;
+use super::report::{Failure, STAR_HINT};
 pub use cluster::fetch_placement;
 pub use export::dump;
 pub use load::load;
@@ -60,6 +60,13 @@ pub struct LoadArguments {
     /// Restore only keys that have no value now, including deleted keys
     #[arg(long, conflicts_with = "replace")]
     missing: bool,
+    /// Date all records to this moment, so that later writes and deletes win: Unix seconds, or a time in UTC such as
+    /// 2027-01-31T18:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = load::AsOf::parse, conflicts_with_all = ["replace", "missing"])]
+    as_of: Option<load::AsOf>,
+    /// List invalid lines and load the others; the exit code is then 2
+    #[arg(long)]
+    skip_invalid: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -188,6 +195,13 @@ impl KeyFile {
 /// Whether a key passes `--prefix`.
 fn has_prefix(name: &[u8], prefix: Option<&str>) -> bool {
     prefix.is_none_or(|prefix| name.starts_with(prefix.as_bytes()))
+}
+
+/// Says if `--prefix` has matched no key and looks like a pattern.
+fn hint_at_star(prefix: Option<&str>, keys: u64) {
+    if keys == 0 && prefix.is_some_and(|prefix| prefix.ends_with('*')) {
+        progress::say(STAR_HINT);
+    }
 }
 
 /// Converts a bulk connection error into a failure, with advice if a wrong or missing key may be the cause.

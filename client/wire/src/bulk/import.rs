@@ -38,6 +38,48 @@ pub fn collected_until(response: &[u8]) -> u64 {
     after_status(response).strip_prefix(&[COLLECTED_MARK]).and_then(|rest| Reader(rest).u64()).unwrap_or(0)
 }
 
+/// What a node knows about tombstones that are missing. All but `keep_s` are version times.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TombstoneGaps {
+    /// The node's `hint-keep-s`.
+    pub keep_s: u64,
+    /// The start of the node's process. It does not know of earlier gaps.
+    pub known_from: u64,
+    /// The last delete of an absent key for which it wrote no tombstone.
+    pub skipped_until: u64,
+    /// The cluster has dropped tombstones of deletes up to this time, to free memory or disk space.
+    pub reclaimed_until: u64,
+    /// The newest tombstone of any kind that the cluster has collected.
+    pub purged_until: u64,
+}
+
+impl TombstoneGaps {
+    /// Ends the response to [`STATUS`] in the `available` mode.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let Self { keep_s, known_from, skipped_until, reclaimed_until, purged_until } = *self;
+        for number in [keep_s, known_from, skipped_until, reclaimed_until, purged_until] {
+            push_u64(out, number);
+        }
+    }
+
+    /// Decodes the response to [`STATUS`]. `None` for strict nodes and nodes of 0.7.0.
+    #[must_use]
+    pub fn decode(response: &[u8]) -> Option<Self> {
+        let (mark, rest) = after_status(response).split_first()?;
+        let mut reader = Reader(rest);
+        if *mark == COLLECTED_MARK {
+            reader.u64()?;
+        }
+        Some(Self {
+            keep_s: reader.u64()?,
+            known_from: reader.u64()?,
+            skipped_until: reader.u64()?,
+            reclaimed_until: reader.u64()?,
+            purged_until: reader.u64()?,
+        })
+    }
+}
+
 fn after_status(response: &[u8]) -> &[u8] {
     let mut fields = Vec::new();
     NodeStatus::default().encode(&mut fields);

@@ -1,8 +1,9 @@
 //! `violet-client load`: writes the records of a file to their replicas, and accounts for every one.
 //!
-//! A bad line stops the load after everything before it was applied. Repeating a load is safe, so it repeats its [`pass`] over
+//! Unless it is to be skipped, a bad line stops the load after everything before it was applied. Repeating a load is safe, so it repeats its [`pass`] over
 //! the [`input`], with the same versions, if nodes that have restarted or gone down may have had the only copies of a record.
 
+mod as_of;
 mod input;
 mod pass;
 
@@ -19,6 +20,7 @@ use super::versions::{Versions, floor_of};
 use super::{LoadArguments, replicate};
 use crate::dump_line::{BadLine, Form, Reader, Record};
 use crate::report::Failure;
+pub use as_of::AsOf;
 pub use input::Input;
 use pass::Pass;
 use violet_client::Client;
@@ -40,6 +42,8 @@ pub struct Job<'a> {
     pub undo: &'static str,
     pub replace: bool,
     pub missing: bool,
+    pub as_of: Option<AsOf>,
+    pub skips_invalid: bool,
     pub prefix: Option<&'a str>,
     pub rate: Option<u64>,
     /// Whether to wait for fsync, so that after success a power cut of all nodes loses no record.
@@ -50,7 +54,7 @@ pub struct Job<'a> {
 
 /// Loads a dump or a hand-written file.
 pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Result<(), Failure> {
-    let LoadArguments { ref file, replace, missing, ref options } = *arguments;
+    let LoadArguments { ref file, replace, missing, as_of, skip_invalid, ref options } = *arguments;
     let (source, input) = open(file.as_deref())?;
     let again = "the same command again";
     let job = Job {
@@ -60,15 +64,18 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
         undo: "",
         replace,
         missing,
+        as_of,
+        skips_invalid: skip_invalid,
         prefix: None,
         rate: options.rate,
         awaits_fsync: false,
         has_unique_keys: false,
     };
     let cluster = Cluster::connect(client, options.key.read(list)?, options)?;
+    as_of.map_or(Ok(()), |as_of| as_of.admit(&cluster))?;
     // Only a regular file can be read twice.
     let path = file.as_deref().filter(|path| *path != Path::new("-") && path.is_file());
-    if let Some(path) = path.filter(|_| cluster.is_strict || !cluster.accepts_items()) {
+    if let Some(path) = path.filter(|_| !skip_invalid && (cluster.is_strict || !cluster.accepts_items())) {
         let mut reader = Reader::new(BufReader::new(open(Some(path))?.1));
         while let Ok(Some((number, record))) = reader.next_record() {
             check_storable(&cluster, &record).map_err(|reason| {
@@ -107,6 +114,9 @@ pub fn run(mut cluster: Cluster<'_>, job: &Job<'_>, mut input: Input) -> Result<
     loop {
         let pass = Pass::new(&cluster, job, &versions, &clock);
         let (parsed, written) = pass.run(Reader::new(BufReader::with_capacity(READ_BYTES, &mut input)));
+        if let Some(gap) = pass.gap.get() {
+            return Err(gap_failure(&pass, gap));
+        }
         let readings = written
             .and_then(|()| replicate::await_logs(&cluster, job.awaits_fsync))
             .map_err(|error| incomplete(format!("{error}. Confirmed so far: {}", pass.tally)))?;
@@ -127,10 +137,18 @@ pub fn run(mut cluster: Cluster<'_>, job: &Job<'_>, mut input: Input) -> Result<
     }
 }
 
+fn gap_failure(pass: &Pass<'_, '_>, gap: &str) -> Failure {
+    let risk = match pass.may_have_revived() {
+        true => "Deleted keys may be back, so first run 'wipeout' on all nodes",
+        false => "No deleted key is back",
+    };
+    Failure::Refused(format!("the load is incomplete: {gap}. {risk}. So far: {}", pass.tally))
+}
+
 /// Reports the result of the last pass. `floor` is the cluster's floor at the end of that pass.
 fn conclude(pass: &Pass<'_, '_>, parsed: Result<(), BadLine>, floor: Floor) -> Result<(), Failure> {
     let Pass { job: Job { command, source: name, again, undo, .. }, tally, .. } = pass;
-    if let Err(BadLine { number, reason }) = parsed {
+    if let Err(BadLine { number, reason, .. }) = parsed {
         return Err(Failure::Usage(format!(
             "{name} line {number}: {reason}. Records before that line: {tally}"
         )));
@@ -150,7 +168,12 @@ fn conclude(pass: &Pass<'_, '_>, parsed: Result<(), BadLine>, floor: Floor) -> R
         )));
     }
     let remark = check_floor(pass, floor)?;
-    say(&format!("{}: {tally}{remark}", pass.progress.summary()));
+    let summary = format!("{}: {tally}{remark}", pass.progress.summary());
+    if 0 < tally.count(Count::Skipped) {
+        return Err(Failure::Usage(summary));
+    }
+    say(&summary);
+    super::hint_at_star(pass.job.prefix, pass.progress.keys());
     Ok(())
 }
 
@@ -161,7 +184,7 @@ fn check_floor(pass: &Pass<'_, '_>, Floor(floor): Floor) -> Result<&'static str,
     let (oldest, newest) = pass.times_sent();
     if floor < oldest {
         Ok("")
-    } else if !cluster.is_cache || newest.max(versions.time) < floor {
+    } else if !cluster.is_cache || pass.job.as_of.is_some() || newest.max(versions.time) < floor {
         Err(Failure::NotReached(format!("the {command} is incomplete: {ERASED}. Run {again}{undo}")))
     } else if versions.was_empty || versions.time < oldest {
         Ok(". The cache is full, and has evicted the oldest of these keys")

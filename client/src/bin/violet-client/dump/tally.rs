@@ -23,22 +23,24 @@ pub enum Count {
     NoSpace,
     Invalid,
     TooLarge,
+    Skipped,
     Future,
     UnderReplicated,
 }
 
 /// The counts that are printed unless they are zero.
-const LABELS: [(Count, &str); 12] = [
+const LABELS: [(Count, &str); 13] = [
     (Count::Unchanged, "already up to date"),
     (Count::Duplicate, "superseded by another line"),
     (Count::Present, "skipped because the key exists"),
-    (Count::Newer, "skipped because the key was written or deleted later (see --replace and --missing)"),
+    (Count::Newer, "skipped because the key was written or deleted later"),
     (Count::EmptySet, "skipped because the sibling set has no value"),
     (Count::Expired, "expired"),
     (Count::Evicted, "evicted on arrival"),
     (Count::NoSpace, "refused by a full replica (other replicas may hold them)"),
     (Count::Invalid, "rejected as corrupt"),
     (Count::TooLarge, "refused as too large"),
+    (Count::Skipped, "skipped as invalid"),
     (Count::Future, "had a future timestamp and got the cluster's time"),
     (Count::UnderReplicated, "have a replica that is down and must catch up"),
 ];

@@ -4,7 +4,7 @@
 
 use std::io::{BufRead, Read};
 
-use super::{Form, Line, Record, Values, parse, parse_with};
+use super::{Form, Line, Record, TOO_NEW, Values, parse, parse_with};
 use violet_client::members::sibling_set::SiblingSet;
 
 /// The longest line. A 1 MiB value of control characters takes 6 MiB.
@@ -16,6 +16,8 @@ const TRUNCATED: &str = "the dump is truncated: its trailer is missing";
 pub struct BadLine {
     pub number: u64,
     pub reason: String,
+    /// The fault is in this line alone, and reading can go on.
+    pub is_skippable: bool,
 }
 
 /// A streaming reader.
@@ -42,34 +44,28 @@ impl<R: BufRead> Reader<R> {
 
     /// The next record with its line number; `None` at the end of a valid file.
     pub fn next_record(&mut self) -> Result<Option<(u64, Box<Record>)>, BadLine> {
-        let record = self.advance().map_err(|reason| BadLine { number: self.number, reason })?;
-        Ok(record.map(|record| (self.number, record)))
-    }
-
-    fn advance(&mut self) -> Result<Option<Box<Record>>, String> {
         while let Some(line) = self.next_line()? {
             self.is_empty = false;
             match line {
                 Line::Record(record)
                     if record.form == Form::Siblings && SiblingSet::decode(&record.value).is_none() =>
                 {
-                    return Err(
-                        "siblings_hex: the sibling set is corrupt; use the value as it was dumped".into()
-                    );
+                    let reason = "siblings_hex: the sibling set is corrupt; use the value as it was dumped";
+                    return Err(self.bad_record(reason.into()));
                 }
                 Line::Record(record) => {
                     self.records += 1;
-                    return Ok(Some(record));
+                    return Ok(Some((self.number, record)));
                 }
-                Line::Begin if self.expects_trailer => return Err(partial(TRUNCATED)),
+                Line::Begin if self.expects_trailer => return Err(self.partial(TRUNCATED)),
                 Line::Begin => (self.records, self.expects_trailer) = (0, true),
                 Line::End { unread_partitions: unread @ 1.., .. } => {
-                    return Err(partial(&format!(
+                    return Err(self.partial(&format!(
                         "the dump is incomplete: its trailer reports {unread} unread partitions"
                     )));
                 }
                 Line::End { keys: Some(keys), .. } if keys != self.records => {
-                    return Err(partial(&format!(
+                    return Err(self.partial(&format!(
                         "the trailer reports {keys} keys, but the dump has {}",
                         self.records
                     )));
@@ -78,44 +74,64 @@ impl<R: BufRead> Reader<R> {
             }
         }
         if self.is_empty {
-            return Err("the input is empty; check that the command that produced it succeeded".into());
+            return Err(
+                self.bad_file("the input is empty; check that the command that produced it succeeded")
+            );
         }
-        if self.expects_trailer { Err(partial(TRUNCATED)) } else { Ok(None) }
+        if self.expects_trailer { Err(self.partial(TRUNCATED)) } else { Ok(None) }
     }
 
     /// The next line that is not blank.
-    fn next_line(&mut self) -> Result<Option<Line>, String> {
+    fn next_line(&mut self) -> Result<Option<Line>, BadLine> {
         loop {
+            // This waits for the next call, because a line may never end.
+            if LINE_BYTES_MAX < self.line.len() && !self.line.ends_with(b"\n") {
+                self.input.skip_until(b'\n').map_err(|error| self.bad_file(error))?;
+            }
             self.line.clear();
             self.number += 1;
             let mut limited = self.input.by_ref().take(LINE_BYTES_MAX as u64 + 1);
-            if limited.read_until(b'\n', &mut self.line).map_err(|error| error.to_string())? == 0 {
+            if limited.read_until(b'\n', &mut self.line).map_err(|error| self.bad_file(error))? == 0 {
                 return Ok(None);
             }
             if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] = self.line[..] {
-                return Err("the file was saved as UTF-16; save it as UTF-8".into());
+                return Err(self.bad_file("the file was saved as UTF-16; save it as UTF-8"));
             }
             if self.line.starts_with(b"\x1f\x8b") {
-                return Err("the file is compressed; pipe it through 'gzip -dc'".into());
+                return Err(self.bad_file("the file is compressed; pipe it through 'gzip -dc'"));
             }
             if LINE_BYTES_MAX < self.line.len() {
-                return Err(format!("it is longer than {LINE_BYTES_MAX} bytes"));
+                return Err(self.bad_record(format!("it is longer than {LINE_BYTES_MAX} bytes")));
             }
             let line = self.line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.line);
             if !line.trim_ascii().is_empty() {
-                return (self.parse)(line).map(Some).map_err(|reason| {
-                    match line.trim_ascii().contains(&b'\r') {
-                        true => "lines end with CR alone; save the file with LF or CRLF".into(),
-                        false => reason,
+                return match (self.parse)(line) {
+                    Ok(line) => Ok(Some(line)),
+                    Err(_) if line.trim_ascii().contains(&b'\r') => {
+                        Err(self.bad_file("lines end with CR alone; save the file with LF or CRLF"))
                     }
-                });
+                    Err(reason) if reason == TOO_NEW => Err(self.bad_file(reason)),
+                    Err(reason) => Err(self.bad_record(reason)),
+                };
             }
         }
     }
-}
 
-fn partial(problem: &str) -> String {
-    format!("{problem}. Use a complete dump, or delete its header and any trailer line to accept this one")
+    /// The line counts as a record, so that the trailer still matches if it is skipped.
+    fn bad_record(&mut self, reason: String) -> BadLine {
+        (self.records, self.is_empty) = (self.records + 1, false);
+        BadLine { number: self.number, reason, is_skippable: true }
+    }
+
+    fn bad_file(&self, reason: impl ToString) -> BadLine {
+        BadLine { number: self.number, reason: reason.to_string(), is_skippable: false }
+    }
+
+    fn partial(&self, problem: &str) -> BadLine {
+        self.bad_file(format!(
+            "{problem}. Use a complete dump, or delete its header and any trailer line to accept this one"
+        ))
+    }
 }
 
 #[cfg(test)]
@@ -132,7 +148,7 @@ mod tests {
             match reader.next_record() {
                 Ok(Some(_)) => records += 1,
                 Ok(None) => break format!("{records} records"),
-                Err(BadLine { number, reason }) => break format!("line {number}: {reason}"),
+                Err(BadLine { number, reason, .. }) => break format!("line {number}: {reason}"),
             }
         };
         assert!(result.starts_with(expected), "{result}");

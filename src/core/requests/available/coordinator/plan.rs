@@ -101,6 +101,7 @@ impl Coordinator {
             op.found = Found::at_coordinator(!holders.iter().any(|holder| holder.current_replica));
             return Some(Plan::Store(Versioning::Next));
         }
+        self.shared.replica.note_skipped_tombstone(self.shared.clock.latest(turn.now).as_nanos());
         (op.kind, op.version) = (Kind::RemoveAgain, tombstone?.version);
         Some(self.plan_unchanged(turn.now, op))
     }

@@ -5,15 +5,15 @@
 use std::cmp::Reverse;
 use std::io::{self, BufRead};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use super::{Job, check_storable};
+use super::{AsOf, Job, check_storable};
 use crate::dump::cluster::Cluster;
 use crate::dump::connection::Trust;
 use crate::dump::expiry::ExpiryClock;
 use crate::dump::floor::Floor;
-use crate::dump::progress::{Progress, grouped};
+use crate::dump::progress::{Progress, grouped, say};
 use crate::dump::replicate::Survey;
 use crate::dump::tally::{Count, Tally};
 use crate::dump::versions::Versions;
@@ -40,6 +40,9 @@ pub struct Pass<'a, 'c> {
     pub tally: Tally,
     /// Describes one of the records that are counted as [`Count::TooLarge`].
     pub too_large: OnceLock<String>,
+    /// Why `--as-of` has stopped the pass; see [`AsOf::gap`].
+    pub gap: OnceLock<String>,
+    may_have_revived: AtomicBool,
     oldest_sent: AtomicU64,
     newest_sent: AtomicU64,
 }
@@ -94,6 +97,8 @@ impl<'a, 'c> Pass<'a, 'c> {
             progress: Progress::new(job.rate),
             tally: Tally::default(),
             too_large: OnceLock::new(),
+            gap: OnceLock::new(),
+            may_have_revived: false.into(),
             oldest_sent: u64::MAX.into(),
             newest_sent: 0.into(),
         }
@@ -102,6 +107,11 @@ impl<'a, 'c> Pass<'a, 'c> {
     /// The oldest and newest version time of the values that were sent, except in strict mode, which has no floor.
     pub fn times_sent(&self) -> (u64, u64) {
         (self.oldest_sent.load(Relaxed), self.newest_sent.load(Relaxed))
+    }
+
+    /// Whether records were written while the [`Self::gap`] arose.
+    pub fn may_have_revived(&self) -> bool {
+        self.may_have_revived.load(Relaxed)
     }
 
     /// Returns how the parsing and the writing have ended.
@@ -126,14 +136,15 @@ impl<'a, 'c> Pass<'a, 'c> {
         let placement = self.cluster.placement();
         let mut batches: [(Vec<Entry>, usize); THREADS] = Default::default();
         let parsed = loop {
-            let (line, record) = match reader.next_record() {
-                Ok(Some((_, record))) if !has_prefix(record.name(), self.job.prefix) => continue,
+            let (line, record) = match self.next_record(&mut reader) {
                 Ok(Some(next)) => next,
+                Err(BadLine { number, reason, is_skippable: true }) if self.job.skips_invalid => {
+                    say(&format!("{} line {number}: {reason}", self.job.source));
+                    self.tally.add(Count::Skipped, 1);
+                    continue;
+                }
                 end => break end.map(drop),
             };
-            if let Err(reason) = check_storable(self.cluster, &record) {
-                break Err(BadLine { number: line, reason });
-            }
             let partition = placement.partition_of(record.key.as_bytes());
             let (batch, bytes) = &mut batches[partition % THREADS];
             *bytes += record.value.len();
@@ -151,7 +162,24 @@ impl<'a, 'c> Pass<'a, 'c> {
         parsed
     }
 
-    fn prepare(&self, line: u64, partition: u16, mut record: Box<Record>) -> Option<Entry> {
+    fn next_record(&self, reader: &mut Reader<impl BufRead>) -> Result<Option<(u64, Box<Record>)>, BadLine> {
+        while let Some((number, record)) = reader.next_record()? {
+            if has_prefix(record.name(), self.job.prefix) {
+                check_storable(self.cluster, &record).map_err(|reason| BadLine {
+                    number,
+                    reason,
+                    is_skippable: true,
+                })?;
+                return Ok(Some((number, record)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn choose_version(&self, line: u64, record: &mut Record) -> Version {
+        if let Some(as_of) = self.job.as_of {
+            return as_of.version(self.versions, line);
+        }
         if self.job.replace || self.job.missing {
             record.written = None;
         }
@@ -159,10 +187,14 @@ impl<'a, 'c> Pass<'a, 'c> {
         record.written = record.written.map(|written| {
             Floor::below(&record.key, written).map_or(written, |floor| floor.original(&record.key, written))
         });
-        if record.written.is_some_and(|written| self.versions.time < written.time) {
+        if record.written.is_some_and(|written| self.versions.is_future(written)) {
             self.tally.add(Count::Future, 1);
         }
-        let version = self.versions.choose(&record.key, record.written, line);
+        self.versions.choose(&record.key, record.written, line)
+    }
+
+    fn prepare(&self, line: u64, partition: u16, mut record: Box<Record>) -> Option<Entry> {
+        let version = self.choose_version(line, &mut record);
         if record.form == Form::Siblings {
             let set = SiblingSet::decode(&record.value).expect("the reader checks sibling sets");
             let Some(newest) = set.values().last() else {
@@ -189,6 +221,9 @@ impl<'a, 'c> Pass<'a, 'c> {
         self.tally.add(Count::Duplicate, (lines - batch.len()) as u64);
         if self.cluster.is_strict {
             self.write_to_chains(&batch)?;
+        } else if let Some(as_of) = self.job.as_of {
+            batch.iter_mut().for_each(Entry::reissue_set);
+            self.write_as_of(as_of, &batch)?;
         } else {
             if self.job.missing {
                 self.skip_present(&mut batch)?;
@@ -275,6 +310,20 @@ impl<'a, 'c> Pass<'a, 'c> {
         });
         let outcomes = replicate::write(self.cluster, &Vec::from_iter(edited))?.outcomes;
         self.count(ties.into_iter().map(|(entry, _)| entry).zip(outcomes))
+    }
+
+    /// Writes a batch unless tombstones are missing, and confirms that none went missing meanwhile.
+    fn write_as_of(&self, as_of: AsOf, batch: &[Entry]) -> io::Result<()> {
+        let times = batch.iter().map(|entry| entry.record.written.map_or(0, |written| written.time));
+        let Some(exported_at) = times.min() else { return Ok(()) };
+        let check = |has_written| {
+            let Some(gap) = as_of.gap(self.cluster, exported_at)? else { return Ok(()) };
+            self.may_have_revived.fetch_or(has_written, Relaxed);
+            Err(io::Error::other(self.gap.get_or_init(|| gap).as_str()))
+        };
+        check(false)?;
+        let written = self.write(batch);
+        check(true).and(written)
     }
 
     /// Counts final outcomes. Fails on one that must stop the load.

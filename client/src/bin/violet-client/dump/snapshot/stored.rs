@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::files::{MANIFEST, RECORDS};
 use super::manifest::{MANIFEST_BYTES_MAX, Manifest, hex};
 use crate::dump::progress::grouped;
-use crate::dump::{DumpArguments, has_prefix};
+use crate::dump::{DumpArguments, has_prefix, hint_at_star};
 use crate::dump_line::{self, BadLine, Form, Reader, Record};
 use crate::report::Failure;
 use sha2::{Digest, Sha256};
@@ -89,6 +89,7 @@ fn print_records(mut reader: Reader<BufReader<File>>, arguments: &DumpArguments)
             keys += 1;
         }
     }
+    hint_at_star(arguments.prefix.as_deref(), keys);
     if !arguments.keys {
         dump_line::end(keys, 0, &mut line);
     }
@@ -150,7 +151,7 @@ fn check_records(directory: &Path, manifest: &Manifest) -> Result<(File, bool), 
         return Err("was altered or is damaged: its SHA-256 differs from the manifest's".into());
     }
     let (keys, has_items) =
-        counted.map_err(|BadLine { number, reason }| format!("line {number}: {reason}"))?;
+        counted.map_err(|BadLine { number, reason, .. }| format!("line {number}: {reason}"))?;
     if keys != manifest.keys {
         return Err(format!("has {keys} keys instead of {}", manifest.keys));
     }
