@@ -33,6 +33,7 @@ PYTHON_MODULES = (
     "_slots",
     "_outage",
     "_base",
+    "_lock",
     "_client",
     "_aio",
     "_link",
@@ -103,7 +104,7 @@ def copy_docstrings(source: str) -> str:
         if isinstance(method, ast.FunctionDef) and ast.get_docstring(method)
     }
     for method in reversed(classes["AsyncClient"]):
-        if isinstance(method, ast.AsyncFunctionDef) and not ast.get_docstring(method):
+        if isinstance(method, ast.FunctionDef | ast.AsyncFunctionDef) and not ast.get_docstring(method):
             start = method.body[0].lineno - 1
             lines[start:start] = docstrings.get(method.name, [])
     return "\n".join(lines)

@@ -61,6 +61,7 @@ import java.util.OptionalLong;
 import java.util.Set;
 import java.util.SplittableRandom;
 import java.util.TreeMap;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedDeque;
@@ -515,6 +516,25 @@ public final class Violet implements AutoCloseable {
     /** As {@link #decrement(String, long, long, Duration)}. */
     public long decrement(byte[] key, long delta, long initial, Duration ttl) {
         return ask(Operation.decrement(key, delta, initial, ttl));
+    }
+
+    /**
+     * Takes the lock with this key, and holds it for at least {@code ttl}. Use it in a try-with-resources statement.
+     *
+     * <p>{@code timeout} is checked between calls, and zero means one attempt. Waiters are served in no order, and the
+     * lock is not reentrant.
+     *
+     * @throws LockTimeoutException if the lock was not free in time
+     */
+    public Lock lock(String key, Duration ttl, Duration timeout) {
+        return lock(Bytes.utf8(key), ttl, timeout);
+    }
+
+    /** As {@link #lock(String, Duration, Duration)}. */
+    public Lock lock(byte[] key, Duration ttl, Duration timeout) {
+        Lease lease = new Lease(this, key);
+        lease.acquire(ttl, timeout);
+        return new Lock(lease);
     }
 
     /** Returns the concurrent values of a key, which are none if it does not exist, and their context. */
@@ -1342,6 +1362,29 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** A held lock; see {@link Violet#lock(String, Duration, Duration)}. Any thread may extend or close it. */
+    public static final class Lock implements AutoCloseable {
+        private final Lease lease;
+
+        private Lock(Lease lease) {
+            this.lease = lease;
+        }
+
+        /** Holds the lock for at least this long from now. Throws {@link LockLostException} if it is not held. */
+        public synchronized void extend(Duration ttl) {
+            lease.extend(ttl);
+        }
+
+        /**
+         * Frees the lock, also on an interrupted thread, or leaves that to its TTL if no server answers. Throws {@link
+         * LockLostException} if it was not held.
+         */
+        @Override
+        public synchronized void close() {
+            lease.release();
+        }
+    }
+
     /** What all exceptions of this client are. */
     public static class VioletException extends RuntimeException {
         private static final long serialVersionUID = 1;
@@ -1393,6 +1436,24 @@ public final class Violet implements AutoCloseable {
 
         OverloadedException(String message) {
             super(message, null);
+        }
+    }
+
+    /** Another holder had the lock until the timeout. */
+    public static final class LockTimeoutException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        LockTimeoutException(Duration timeout) {
+            super("the lock was not free within " + timeout.toMillis() + " ms", null);
+        }
+    }
+
+    /** The lock has expired or was removed, so another holder may have had it. */
+    public static final class LockLostException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        LockLostException() {
+            super("the lock has expired or was removed", null);
         }
     }
 
@@ -4758,6 +4819,151 @@ public final class Violet implements AutoCloseable {
         @Override
         public int hashCode() {
             return address.hashCode() * Traffic.COUNT + traffic.ordinal();
+        }
+    }
+
+    /** One acquisition of a lock. Its random value tells whether an unanswered write was executed. */
+    private static final class Lease {
+        /**
+         * A lock is stored with this much more than its TTL, to cover the time until the reply. A slower write is repeated
+         * with twice as much.
+         */
+        private static final long ALLOWANCE_MS = 100;
+        /** The most writes for one renewal or release. */
+        private static final int WRITES_MAX = 8;
+        /** The bounds of the pause between two attempts of a waiter. */
+        private static final long POLL_MIN_MS = 2;
+        private static final long POLL_MAX_MS = 50;
+        private static final Duration LONGEST = Duration.ofDays(36_500);
+
+        private final Violet client;
+        private final byte[] key;
+        private final byte[] owner = Bytes.utf8(UUID.randomUUID().toString());
+        private OptionalLong token = OptionalLong.empty();
+        private long heldUntilMs;
+        /** The stored token may differ from {@link #token}, because a write was not answered. */
+        private boolean isInDoubt;
+        private boolean isReleased;
+
+        Lease(Violet client, byte[] key) {
+            this.client = client;
+            this.key = key.clone();
+        }
+
+        void acquire(Duration ttl, Duration timeout) {
+            if (timeout.isNegative()) {
+                throw new IllegalArgumentException("the timeout is " + timeout + "; it must not be negative");
+            }
+            long giveUpAtMs = Clock.nowMs() + (0 < timeout.compareTo(LONGEST) ? LONGEST : timeout).toMillis();
+            for (long pauseMs = POLL_MIN_MS; ; pauseMs = Math.min(2 * pauseMs, POLL_MAX_MS)) {
+                VioletException unanswered = null;
+                try {
+                    if (renew(ttl)) {
+                        return;
+                    }
+                } catch (TimedOutException | OverloadedException error) {
+                    unanswered = error;
+                }
+                long leftMs = giveUpAtMs - Clock.nowMs();
+                if (leftMs <= 0) {
+                    throw unanswered == null ? new LockTimeoutException(timeout) : unanswered;
+                }
+                try {
+                    Thread.sleep(Math.min(leftMs, ThreadLocalRandom.current().nextLong(pauseMs / 2, pauseMs + 1)));
+                } catch (InterruptedException interrupt) {
+                    Thread.currentThread().interrupt();
+                    throw new InterruptedCallException();
+                }
+            }
+        }
+
+        void extend(Duration ttl) {
+            if (token.isEmpty() || !renew(ttl)) {
+                throw new LockLostException();
+            }
+        }
+
+        void release() {
+            if (isReleased) {
+                return;
+            }
+            isReleased = true;
+            boolean wasValid = Clock.nowMs() < heldUntilMs;
+            boolean mayHaveHeld = false;
+            // Calls fail unsent while the interrupt status is set.
+            boolean wasInterrupted = Thread.interrupted();
+            try {
+                for (int writes = 0; writes < WRITES_MAX && token.isPresent(); writes++) {
+                    try {
+                        if (client.removeItem(key, token.getAsLong())) {
+                            return;
+                        }
+                    } catch (TimedOutException | OverloadedException unanswered) {
+                        isInDoubt = true;
+                        mayHaveHeld = true;
+                    }
+                    findToken();
+                }
+            } catch (TimedOutException | OverloadedException unanswered) {
+                // The TTL frees it.
+                mayHaveHeld = true;
+            } finally {
+                token = OptionalLong.empty();
+                if (wasInterrupted) {
+                    Thread.currentThread().interrupt();
+                }
+            }
+            // It may also have expired while the removal was under way.
+            if (!(wasValid && (mayHaveHeld || heldUntilMs <= Clock.nowMs()))) {
+                throw new LockLostException();
+            }
+        }
+
+        /** Adds the lock, or renews it if it has a token. Returns whether it is now held for at least the TTL. */
+        private boolean renew(Duration ttl) {
+            if (ttl.isNegative() || ttl.isZero() || 0 < ttl.compareTo(LONGEST)) {
+                throw new IllegalArgumentException("the TTL is " + ttl + "; it must be positive and at most 36500 days");
+            }
+            long allowanceMs = ALLOWANCE_MS;
+            for (int writes = 0; writes < WRITES_MAX; writes++) {
+                long startedMs = Clock.nowMs();
+                heldUntilMs = Math.min(heldUntilMs, startedMs + ttl.toMillis());
+                OptionalLong written = write(Value.of(owner).ttl(ttl.plusMillis(allowanceMs)));
+                if (written.isEmpty()) {
+                    findToken();
+                    if (token.isEmpty()) {
+                        return false;
+                    }
+                    continue;
+                }
+                token = written;
+                heldUntilMs = startedMs + ttl.toMillis() + allowanceMs;
+                if (Clock.nowMs() - startedMs < allowanceMs) {
+                    return true;
+                }
+                allowanceMs *= 2;
+            }
+            throw new TimedOutException("the writes of the lock were too slow", null);
+        }
+
+        /** Returns the new token, unless the write has failed its condition or was not answered. */
+        private OptionalLong write(Value value) {
+            boolean wasInDoubt = isInDoubt;
+            isInDoubt = true;
+            try {
+                OptionalLong written =
+                        token.isEmpty() ? client.add(key, value) : client.compareAndSet(key, value, token.getAsLong());
+                isInDoubt = wasInDoubt;
+                return written;
+            } catch (TimedOutException | OverloadedException unanswered) {
+                return OptionalLong.empty();
+            }
+        }
+
+        /** Follows a write that has failed or was not answered. */
+        private void findToken() {
+            Item item = isInDoubt ? client.getItem(key).orElse(null) : null;
+            token = item != null && Arrays.equals(item.value(), owner) ? OptionalLong.of(item.token()) : OptionalLong.empty();
         }
     }
 

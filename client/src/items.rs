@@ -7,9 +7,9 @@
 //! ```no_run
 //! # use std::time::Duration;
 //! # let mut client = violet_client::Client::new(vec!["127.0.0.1:4410".parse()?])?;
-//! let token = client.add(b"lock", b"worker 7", 0, Some(Duration::from_secs(30)))?;
+//! let token = client.add(b"session:7", b"alice", 0, Some(Duration::from_secs(30)))?;
 //! let visits = client.increment(b"visits", 1, Some(1), None)?;
-//! client.compare_and_remove(b"lock", token)?;
+//! client.compare_and_remove(b"session:7", token)?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 

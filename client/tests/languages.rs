@@ -160,6 +160,16 @@ fn java_needs_java() {
 
 #[test]
 #[ignore = "needs java"]
+fn java_lock_needs_java() {
+    let folder = folder("java-lock");
+    let classes = compile_java(&folder, "LockTest.java");
+    let key = folder.join("client.key");
+    run_beside_nodes(&folder, &["java", "-cp", &classes, "LockTest", key.to_str().expect("text")]);
+    fs::remove_dir_all(folder).expect("it is there");
+}
+
+#[test]
+#[ignore = "needs java"]
 fn java_encryption_needs_java() {
     let folder = folder("java-encryption");
     let classes = compile_java(&folder, "EncryptionTest.java");
@@ -200,6 +210,7 @@ fn java_builds_from_its_source_tree_needs_java() {
 fn the_python_and_java_packages_have_the_version_of_the_release() {
     let line = format!("\nversion = \"{}\"\n", violet_cli_support::release::VERSION);
     assert!(include_str!("../python/pyproject.toml").contains(&line));
+    assert!(include_str!("../python/violet.py").contains(&line.replace("version", "__version__")));
     let line = format!("\n  <version>{}</version>\n", violet_cli_support::release::VERSION);
     assert!(include_str!("../java/pom.xml").contains(&line));
 }

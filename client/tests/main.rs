@@ -8,6 +8,7 @@ mod conformance;
 mod items;
 #[cfg(all(feature = "cli", target_os = "linux"))]
 mod languages;
+mod lock;
 mod logging;
 mod many;
 mod mutations;

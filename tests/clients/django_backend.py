@@ -1,18 +1,15 @@
-"""Tests what violet_django promises beyond Django's own suite, and the manual's Python lock.
+"""Tests what violet_django promises beyond Django's own suite.
 
-DJANGO_SETTINGS_MODULE names the settings of a running cluster, and LOCK_RECIPE a file with the lock's code.
+DJANGO_SETTINGS_MODULE names the settings of a running cluster.
 """
 
 import asyncio
 import multiprocessing
 import os
-import runpy
 import socket
 import tempfile
 import unittest
-import uuid
 import warnings
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import mock
@@ -168,17 +165,6 @@ class Backend(unittest.TestCase):
         bare.clear()
         self.assertEqual(cache.get_many(range(3000), version=2), {})
         self.assertEqual([bare.get("key"), other.get("key"), cache.client.get("key")], [None, "other", b"native"])
-
-
-class LockRecipe(unittest.TestCase):
-    def owner_after(self, work: Callable[[], object]) -> bytes | None:
-        runpy.run_path(os.environ["LOCK_RECIPE"], {"client": cache.client, "uuid": uuid, "write_report": work})
-        return cache.client.get("lock:report")
-
-    def test_it_releases_only_its_own_lock(self) -> None:
-        self.assertIsNone(self.owner_after(lambda: None))
-        self.assertEqual(self.owner_after(lambda: cache.client.set("lock:report", "successor")), b"successor")
-        self.assertEqual(self.owner_after(self.fail), b"successor")
 
 
 if __name__ == "__main__":

@@ -68,6 +68,10 @@ pub enum ItemError {
     ScanIncomplete,
     /// The client was closed before the operation ended.
     Closed,
+    /// Another holder had the lock until the timeout.
+    LockTimeout,
+    /// The lock has expired or was removed, so another holder may have had it.
+    LockLost,
 }
 
 impl ItemError {
@@ -107,6 +111,8 @@ impl ItemError {
             Self::ScanDisabled => Self::ScanDisabled,
             Self::ScanIncomplete => Self::ScanIncomplete,
             Self::Closed => Self::Closed,
+            Self::LockTimeout => Self::LockTimeout,
+            Self::LockLost => Self::LockLost,
         }
     }
 
@@ -144,6 +150,8 @@ impl fmt::Display for ItemError {
             Self::ZeroToken => f.write_str("the token is 0, which no item has"),
             Self::NoSuchKey => f.write_str("no such key"),
             Self::Exists => f.write_str("the key exists"),
+            Self::LockTimeout => f.write_str("the lock was not free within the timeout"),
+            Self::LockLost => f.write_str("the lock has expired or was removed"),
             Self::Changed => f.write_str(
                 "the token does not match; the key was written since it was read, or has siblings",
             ),

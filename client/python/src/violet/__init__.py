@@ -34,6 +34,7 @@ from ._constants import (
     VALUE_BYTES_MAX,
     WAITS,
 )
+from ._lock import AsyncLock, Lock
 from ._ops import Op
 from ._results import (
     Cas,
@@ -42,6 +43,8 @@ from ._results import (
     Closed,
     Item,
     LengthError,
+    LockLost,
+    LockTimeout,
     NoStream,
     NumberLost,
     Overloaded,
@@ -56,8 +59,11 @@ from ._results import (
     VioletError,
 )
 
+__version__ = "0.7.0"
+
 __all__ = [
     "AsyncClient",
+    "AsyncLock",
     "CONFLICT",
     "Cas",
     "CasResult",
@@ -70,6 +76,9 @@ __all__ = [
     "KEY_BYTES_MAX",
     "LARGE_VALUE_BYTES_MAX",
     "LengthError",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
     "NOT_ACTIVATED",
     "NoStream",
     "NumberLost",

@@ -2,7 +2,7 @@
 """The blocking client and the asyncio client."""
 
 import time
-from typing import Any, AsyncIterator, Iterable, Iterator, List, Mapping, Optional, Tuple, Union
+from typing import Any, AsyncIterator, Awaitable, Callable, Iterable, Iterator, List, Mapping, Optional, Tuple, Union
 
 from ._aio import _Engines
 from ._base import _BaseClient
@@ -24,6 +24,7 @@ from ._constants import (
     _SMALL_WRITES,
 )
 from ._crypto import _FORKS
+from ._lock import AsyncLock, Lock, _Lease, _Recomputation, _await_steps, _run_steps
 from ._ops import (
     Op,
     _found_siblings,
@@ -179,6 +180,35 @@ class Client(_BaseClient):
         """As `increment`, but subtracts, and stops at 0."""
         return self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
 
+    def lock(self, key: Text, *, ttl: Ttl = 30, timeout: Ttl = 60) -> Lock:
+        """Takes the lock with this key, and holds it for at least `ttl`: `with client.lock("lock:report") as lock:`.
+
+        Raises LockTimeout if it is not free within `timeout`, which is checked between calls. 0 means one attempt, and
+        None no limit. Waiters are served in no order, and the lock is not reentrant. With `AsyncClient`, use
+        `async with` or `await`.
+        """
+        lease = _Lease(key, ttl, timeout)
+        _run_steps(self, lease.acquire())
+        return Lock(self, lease)
+
+    def get_or_set(self, key: Text, compute: Callable[[], Text], *, ttl: Ttl = None, timeout: Ttl = 10) -> bytes:
+        """Returns the value of a key. If it is missing, one caller of all processes stores `compute()` with `ttl`.
+
+        The others wait for it. If `compute` raises an exception, the next one computes at once, and if it is slow or its
+        process dies, within `timeout`. With `AsyncClient`, `compute` may return an awaitable.
+        """
+        turn = _Recomputation(key, ttl, timeout)
+        try:
+            value = _run_steps(self, turn.find())
+            return _run_steps(self, turn.store(compute())) if value is None else value
+        finally:
+            _run_steps(self, turn.end())
+
+    def ping(self) -> bool:
+        """Returns True if the cluster answers a read, and raises a VioletError if not."""
+        self.get("violet:ping")
+        return True
+
     def get_siblings(self, key: Text) -> Siblings:
         """Returns the concurrent values of a key, which are none if it does not exist, and their context."""
         return self._ask(Op(_GET_SIBLINGS, _key(key), None, _found_siblings))
@@ -294,6 +324,26 @@ class AsyncClient(_BaseClient):
         self, key: Text, delta: int = 1, *, initial: Optional[int] = None, ttl: Ttl = None
     ) -> Optional[int]:
         return await self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
+
+    def lock(self, key: Text, *, ttl: Ttl = 30, timeout: Ttl = 60) -> AsyncLock:
+        return AsyncLock(self, _Lease(key, ttl, timeout))
+
+    async def get_or_set(
+        self, key: Text, compute: Callable[[], Union[Text, Awaitable[Text]]], *, ttl: Ttl = None, timeout: Ttl = 10
+    ) -> bytes:
+        turn = _Recomputation(key, ttl, timeout)
+        try:
+            value = await _await_steps(self, turn.find())
+            if value is not None:
+                return value
+            computed = compute()
+            return await _await_steps(self, turn.store(await computed if isinstance(computed, Awaitable) else computed))
+        finally:
+            await _await_steps(self, turn.end())
+
+    async def ping(self) -> bool:
+        await self.get("violet:ping")
+        return True
 
     async def get_siblings(self, key: Text) -> Siblings:
         return await self._ask(Op(_GET_SIBLINGS, _key(key), None, _found_siblings))

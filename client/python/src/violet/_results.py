@@ -158,6 +158,14 @@ class NumberLost(VioletError):
     """A counter was changed, but its new value was lost. Repeating the call would count twice."""
 
 
+class LockTimeout(VioletError):
+    """Another holder had the lock until the timeout."""
+
+
+class LockLost(VioletError):
+    """The lock has expired or was removed, so another holder may have had it."""
+
+
 class SomeFailed(VioletError):
     """Of many keys some have no result.
 

@@ -462,6 +462,25 @@ public final class Violet implements AutoCloseable {
         return ask(Operation.decrement(key, delta, initial, ttl));
     }
 
+    /**
+     * Takes the lock with this key, and holds it for at least {@code ttl}. Use it in a try-with-resources statement.
+     *
+     * <p>{@code timeout} is checked between calls, and zero means one attempt. Waiters are served in no order, and the
+     * lock is not reentrant.
+     *
+     * @throws LockTimeoutException if the lock was not free in time
+     */
+    public Lock lock(String key, Duration ttl, Duration timeout) {
+        return lock(Bytes.utf8(key), ttl, timeout);
+    }
+
+    /** As {@link #lock(String, Duration, Duration)}. */
+    public Lock lock(byte[] key, Duration ttl, Duration timeout) {
+        Lease lease = new Lease(this, key);
+        lease.acquire(ttl, timeout);
+        return new Lock(lease);
+    }
+
     /** Returns the concurrent values of a key, which are none if it does not exist, and their context. */
     public Siblings getSiblings(String key) {
         return getSiblings(Bytes.utf8(key));
@@ -1287,6 +1306,29 @@ public final class Violet implements AutoCloseable {
         }
     }
 
+    /** A held lock; see {@link Violet#lock(String, Duration, Duration)}. Any thread may extend or close it. */
+    public static final class Lock implements AutoCloseable {
+        private final Lease lease;
+
+        private Lock(Lease lease) {
+            this.lease = lease;
+        }
+
+        /** Holds the lock for at least this long from now. Throws {@link LockLostException} if it is not held. */
+        public synchronized void extend(Duration ttl) {
+            lease.extend(ttl);
+        }
+
+        /**
+         * Frees the lock, also on an interrupted thread, or leaves that to its TTL if no server answers. Throws {@link
+         * LockLostException} if it was not held.
+         */
+        @Override
+        public synchronized void close() {
+            lease.release();
+        }
+    }
+
     /** What all exceptions of this client are. */
     public static class VioletException extends RuntimeException {
         private static final long serialVersionUID = 1;
@@ -1338,6 +1380,24 @@ public final class Violet implements AutoCloseable {
 
         OverloadedException(String message) {
             super(message, null);
+        }
+    }
+
+    /** Another holder had the lock until the timeout. */
+    public static final class LockTimeoutException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        LockTimeoutException(Duration timeout) {
+            super("the lock was not free within " + timeout.toMillis() + " ms", null);
+        }
+    }
+
+    /** The lock has expired or was removed, so another holder may have had it. */
+    public static final class LockLostException extends VioletException {
+        private static final long serialVersionUID = 1;
+
+        LockLostException() {
+            super("the lock has expired or was removed", null);
         }
     }
 
