@@ -142,7 +142,9 @@ tree() {
   "$programs/violet" print sysctl >"$1/lib/sysctl.d/10-violet.conf"
   # The settings after the first paragraph change all TCP on the host, so they are the operator's decision.
   sed -i '/^$/,$d' "$1/lib/sysctl.d/10-violet.conf"
-  install -D -m 644 -t "$1/share/violet" "$here"/../../client/python/violet*.py "$here/../../client/java/Violet.java"
+  install -D -m 644 -t "$1/share/violet" "$here/../../client/python/violet.py" "$here/../../client/python/violet_django.py" \
+    "$here/../../client/java/Violet.java" "$here/compose.yaml"
+  install -m 755 "$here/../../client/python/violet_export.py" "$1/bin/violet-export"
   cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
   # The packages have no sources, so a link that leaves the manual becomes its text.
   sed -i -E 's|\[([^][]*)\]\(\.\./[^)]*\)|\1|g' "$1"/share/doc/violet/*.md

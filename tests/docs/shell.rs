@@ -81,10 +81,16 @@ fn command(blocks: &[Block], directory: &Path, first_port: u16) -> Command {
         bash.env("PORT", first_port.to_string()).env("DIR", directory).env("CARGO_INSTALL_ROOT", directory);
         script = script.replace(".violet/", "\"$DIR\"/");
     } else {
-        let path = format!("{}:{}", crate::binaries().display(), std::env::var("PATH").unwrap_or_default());
-        bash.env("PATH", path).env("HOME", directory).current_dir(directory);
-        // In place of an installed Python client.
-        bash.env("PYTHONPATH", crate::root().join("client/python")).env("PYTHONDONTWRITEBYTECODE", "1");
+        // In place of an installed Python package.
+        let (python, scripts) = (crate::root().join("client/python"), directory.join(".bin"));
+        fs::create_dir(&scripts).expect("writable");
+        std::os::unix::fs::symlink(python.join("violet_export.py"), scripts.join("violet-export"))
+            .expect("writable");
+        let before =
+            |name, first: &Path| format!("{}:{}", first.display(), std::env::var(name).unwrap_or_default());
+        bash.env("PATH", format!("{}:{}", scripts.display(), before("PATH", crate::binaries())));
+        bash.env("PYTHONPATH", before("PYTHONPATH", &python)).env("PYTHONDONTWRITEBYTECODE", "1");
+        bash.env("HOME", directory).current_dir(directory);
     }
     let file = directory.join(".examples");
     fs::write(&file, script).expect("writable");

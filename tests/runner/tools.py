@@ -14,6 +14,7 @@ PROBES = {
     "clippy": "$CARGO clippy --version",
     "cryptography": "python3 -B -c 'import cryptography.hazmat.primitives.ciphers.aead'",
     "curl": "command -v curl",
+    "exporters": "command -v redis-server && command -v memcached && python3 -B -c 'import redis, pymemcache'",
     "git": "command -v git",
     "java": "command -v java && command -v javac && command -v jar",
     "linux_6_18": "printf '%s\\n' 6.18 $(uname -r) | sort -V -C",
@@ -32,7 +33,7 @@ PROBES = {
 }
 
 #: The directories in which the Makefile installs tools.
-INSTALLED_IN = {"cryptography": "cryptography", "mypy": "linters", "ruff": "linters"}
+INSTALLED_IN = {"cryptography": "cryptography", "exporters": "exporters", "mypy": "linters", "ruff": "linters"}
 
 
 @functools.cache

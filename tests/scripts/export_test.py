@@ -1,0 +1,115 @@
+"""violet-export against a real Redis and a real memcached."""
+
+import base64
+import contextlib
+import getpass
+import json
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+
+import pymemcache
+import redis
+
+MIB = 1 << 20
+
+
+def export(*arguments, **environment):
+    """The exit code, the records by key, the last line, and standard error."""
+    command = [sys.executable, "-B", "-m", "violet_export", *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, env=os.environ | environment, timeout=120)
+    lines = [json.loads(line) for line in done.stdout.splitlines()]
+    records = {line.get("key", line.get("key_hex")): line for line in lines if "written" in line}
+    return done.returncode, records, lines[-1] if lines else None, done.stderr
+
+
+def free_port():
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+class Export(unittest.TestCase):
+    def serve(self, command):
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        # Another test can take the port first.
+        for _ in range(10):
+            port = free_port()
+            server = subprocess.Popen([*command.split(), str(port)], cwd=directory.name, stdout=subprocess.DEVNULL)
+            self.addCleanup(server.wait)
+            self.addCleanup(server.kill)
+            while server.poll() is None:
+                with contextlib.suppress(ConnectionError), socket.create_connection(("127.0.0.1", port)):
+                    return port
+                time.sleep(0.05)
+        raise AssertionError(f"{command} does not start")
+
+    def check_ttl(self, record, before, seconds):
+        self.assertTrue(before + seconds - 2 <= record["expires"] / 1000 <= time.time() + seconds + 2, record)
+
+    def test_redis(self):
+        port = self.serve("redis-server --bind 127.0.0.1 --requirepass secret --port")
+        client, url = redis.Redis("127.0.0.1", port, password="secret"), f"redis://127.0.0.1:{port}"
+        self.addCleanup(client.close)
+        before = time.time()
+        client.mset({f"k{number}": number for number in range(1_200)})
+        client.mset({"k" * 250: "v" * MIB, 'é"\n': "", b"\xff": b"\xfe"})
+        client.set("brief", "v", ex=600)
+        code, records, trailer, _ = export("redis", url, REDISCLI_AUTH="secret")
+        self.assertEqual((code, len(records), trailer["keys"]), (0, 1_204, 1_204))
+        self.assertEqual(
+            [records["k7"]["value"], records['é"\n']["value"], records["ff"]["value_hex"]], ["7", "", "fe"]
+        )
+        self.assertNotIn("expires", records["k7"])
+        self.check_ttl(records["brief"], before, 600)
+
+        client.mset({"k" * 251: "v", "": "v", "large": "v" * (MIB + 1)})
+        client.rpush("queue\x1b", "job")
+        client.hset("user", "name", "ann")
+        client.move("k0", 1)
+        code, records, trailer, errors = export("redis", url, REDISCLI_AUTH="secret")
+        self.assertEqual((code, len(records), trailer["keys"]), (1, 1_203, 1_203))
+        for text in "'queue\\x1b': list", "'user': hash", "'large': value above", "5 left out", "db1 has 1 keys":
+            self.assertIn(text, errors)
+        code, records, *_ = export("redis", url, "--match", "b*", REDISCLI_AUTH="secret")
+        self.assertEqual((code, list(records)), (0, ["brief"]))
+        code, _, last, errors = export("redis", url, REDISCLI_AUTH="wrong")
+        self.assertEqual((code, last, "wrong" in errors), (3, {"violet_dump": 1}, False))
+
+    def test_memcached(self):
+        ports = [self.serve(f"memcached -l 127.0.0.1 -u {getpass.getuser()} -I 2m -p") for _ in range(2)]
+        servers = [f"127.0.0.1:{port}" for port in ports]
+        first, second = (
+            pymemcache.Client(server, default_noreply=False, allow_unicode_keys=True) for server in servers
+        )
+        self.addCleanup(first.close)
+        self.addCleanup(second.close)
+        before = time.time()
+        first.set_many({f"k{number}": number for number in range(1_200)})
+        second.set("é%41", b"\xfe", 600, flags=2**32 - 1)
+        code, records, trailer, _ = export("memcached", *servers)
+        self.assertEqual((code, len(records), trailer["keys"]), (0, 1_201, 1_201))
+        self.assertEqual([records["é%41"]["value_hex"], records["é%41"]["version"]], ["fe", 2**32 - 1])
+        self.assertNotIn("expires", records["k7"])
+        self.check_ttl(records["é%41"], before, 600)
+
+        second.set("large", "v" * (MIB + 1))
+        second.raw_command(b"ms %s 1 b\r\nv" % base64.b64encode(b"two words"))
+        code, records, _, errors = export("memcached", servers[1])
+        self.assertEqual((code, len(records)), (1, 1))
+        self.assertIn("2 left out", errors)
+
+    def test_a_failure_leaves_no_trailer(self):
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            server = f"127.0.0.1:{closed.getsockname()[1]}"
+            for arguments in ("redis", f"redis://{server}"), ("redis", server), ("memcached", server):
+                code, _, last, errors = export(*arguments)
+                self.assertEqual((code, last), (3, {"violet_dump": 1}))
+                self.assertNotIn("Traceback", errors)
+        self.assertEqual(export("memcached", "127.0.0.1:65536")[0], 2)
