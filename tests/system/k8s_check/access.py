@@ -1,7 +1,6 @@
 """Whom a release admits: the generated client key, and the values that take its place."""
 
 import re
-import shutil
 
 from . import modes
 from .commands import CHART, SCRATCH, attempt, output, run
@@ -63,9 +62,7 @@ def refusals(context: Context) -> None:
     expect(not release.generated_key_file(), "with allowClients, a deleted key stays deleted")
     release.uninstall()
 
-    later = shutil.copytree(CHART, SCRATCH / "later-chart")
-    (later / "Chart.yaml").write_text("{apiVersion: v2, name: violet, version: 1.0.0, appVersion: 1.0.0}")
-    error = attempt("helm", "template", later, ANYONE, "--set=image.tag=0.7.0").stderr
+    error = attempt("helm", "template", CHART, ANYONE, "--set=image.tag=0.7.0").stderr
     expect("raise image.tag" in error, "`any` is refused for an image that does not know it")
 
 

@@ -476,3 +476,22 @@ impl Arguments {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_administrative_commands_need_a_server_list() {
+        let list = |line: &str| {
+            let arguments = Arguments::parse_from(format!("violet-client {line}").split(' '));
+            Arguments { servers: None, ..arguments }.server_list().ok()
+        };
+        for line in ["get k", "set k v", "scan", "health", "top"] {
+            assert_eq!(list(line).as_deref(), Some("127.0.0.1:4410"), "{line}");
+        }
+        for line in ["wipeout", "shutdown", "leave", "load", "dump", "restore backup", "recover"] {
+            assert_eq!(list(line), None, "{line}");
+        }
+    }
+}
