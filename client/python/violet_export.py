@@ -5,7 +5,7 @@
 It only reads. Each key that Violet cannot store is named on standard error.
 
 Exit codes: 0 all keys were exported; 1 some were left out; 2 invalid arguments; 3 the export failed, and the dump has
-no trailer.
+no trailer; 141 the pipe was closed.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import importlib
 import itertools
 import json
 import os
+import re
 import socket
 import sys
 import tempfile
@@ -31,6 +32,7 @@ PAGE_KEYS = 500
 TIMEOUT = 30
 #: A line's `written` precedes its read by this many nanoseconds, in case this host's clock is ahead of the cluster's.
 SKEW_NANOS = 1_000_000_000
+#: By this ID, `load --as-of` knows that `written` tells when the line was read.
 WRITER = "8000000000000000"
 
 
@@ -45,10 +47,12 @@ class Dump:
         self.out, self.keys = out, 0
         self.left_out: collections.Counter[str] = collections.Counter()
         self.read_at = 0
-        out.write(b'{"violet_dump":1}\n')
+        self.header = b'{"violet_dump":1}\n'
 
     def begin_page(self) -> None:
         """Precedes the requests for some keys. TTLs count from here, so that none is extended."""
+        self.out.write(self.header)
+        self.header = b""
         self.out.flush()
         self.read_at = time.time_ns()
 
@@ -70,7 +74,7 @@ class Dump:
 
     def end(self) -> int:
         """Returns the exit code."""
-        self.out.write(b'{"end":true,"keys":%d,"unread_partitions":0}\n' % self.keys)
+        self.out.write(self.header + b'{"end":true,"keys":%d,"unread_partitions":0}\n' % self.keys)
         self.out.flush()
         kinds = ", ".join(f"{kind}: {count:,}" for kind, count in self.left_out.most_common())
         say(f"{self.keys:,} keys exported" + (f"; {sum(self.left_out.values()):,} left out ({kinds})" if kinds else ""))
@@ -117,6 +121,8 @@ def export_redis(url: str, pattern: str | None, dump: Dump) -> None:
                     say(f"reading only {own}; {name} has {counts['keys']:,} keys")
         for keys in pages(client.scan_iter(match=pattern, count=PAGE_KEYS)):
             export_redis_page(client, keys, dump)
+        if pattern and "*" not in pattern and not dump.keys:
+            say("--match is a pattern, so end a prefix with '*'")
     except (redis.RedisError, redis.exceptions.RedisClusterException, ValueError) as error:
         raise ExportError(f"Redis: {error}") from None
 
@@ -154,7 +160,7 @@ def export_memcached(server: tuple[str, int], dump: Dump) -> None:
                 listing.write(line.split()[0][4:] + b"\n")
             if line != b"END\r\n":
                 raise ExportError(
-                    f"listing the keys needs 1.6.9 or later and an idle LRU crawler, but it sent {line!r}"
+                    f"listing the keys needs memcached 1.6.9 or later and an idle LRU crawler, but it sent {line!r}"
                 )
             listing.seek(0)
             for keys in pages(readable_keys(listing, dump)):
@@ -163,9 +169,9 @@ def export_memcached(server: tuple[str, int], dump: Dump) -> None:
                 connection.sendall(b"".join(b"mg %s t u\r\n" % key for key in found))
                 for key, (value, flags) in found.items():
                     add_memcached_item(key, value, flags, replies.readline(), dump)
-    except BrokenPipeError:
-        raise
     except (pymemcache.MemcacheError, OSError, ExportError) as error:
+        # If the output has failed instead, so does this.
+        dump.out.flush()
         raise ExportError(f"memcached at {server[0]}:{server[1]}: {str(error) or type(error).__name__}") from None
 
 
@@ -193,6 +199,13 @@ def address(text: str) -> tuple[str, int]:
     return parts.hostname, parts.port or 11211
 
 
+def redis_url(text: str) -> str:
+    """redis-py would read database 0 in place of a malformed one."""
+    if not re.fullmatch(r"unix://.+|rediss?://[^/?]+(/\d*)?(\?.*)?", text):
+        raise argparse.ArgumentTypeError("expected redis://HOST:PORT/NUMBER, rediss://HOST:PORT/NUMBER or unix://PATH")
+    return text
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         "violet-export", description=__doc__, formatter_class=argparse.RawTextHelpFormatter
@@ -200,7 +213,9 @@ def main() -> int:
     sources = parser.add_subparsers(dest="source", required=True)
     redis = sources.add_parser("redis", help="the strings of one database of Redis, Valkey or Redis Cluster")
     redis.add_argument(
-        "url", help="redis://HOST:PORT/DB, rediss://… or unix://PATH; REDISCLI_AUTH can hold the password"
+        "url",
+        type=redis_url,
+        help="redis://HOST:PORT/DB, rediss://… or unix://PATH; REDISCLI_AUTH can hold the password",
     )
     redis.add_argument("--match", metavar="PATTERN", help="only keys that match this pattern, as in SCAN")
     memcached = sources.add_parser("memcached", help="the items of memcached servers")
@@ -215,6 +230,8 @@ def main() -> int:
                 for server in arguments.servers:
                     export_memcached(server, dump)
             return dump.end()
+    except BrokenPipeError:
+        return 141
     except (ExportError, OSError, KeyboardInterrupt) as error:
         say(f"the export is incomplete: {str(error) or 'interrupted'}")
         return 3

@@ -221,7 +221,7 @@ fn a_node_may_be_named_by_its_place_in_the_list() {
     let taken = TcpListener::bind(free_address()).expect("a socket");
     let address = taken.local_addr().expect("bound").to_string();
     // Another entry's name need not resolve. This label is too long to be sent to a DNS server.
-    let servers = format!("{}.invalid:1,{address}", "x".repeat(64));
+    let servers = format!("{}.invalid:1,{address},127.0.0.1:1", "x".repeat(64));
     assert!(
         refused(&["--servers", &servers, "--index", "1"]).contains(&format!("{address} is already in use"))
     );

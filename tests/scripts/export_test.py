@@ -79,7 +79,7 @@ class Export(unittest.TestCase):
         code, records, *_ = export("redis", url, "--match", "b*", REDISCLI_AUTH="secret")
         self.assertEqual((code, list(records)), (0, ["brief"]))
         code, _, last, errors = export("redis", url, REDISCLI_AUTH="wrong")
-        self.assertEqual((code, last, "wrong" in errors), (3, {"violet_dump": 1}, False))
+        self.assertEqual((code, last, "wrong" in errors), (3, None, False))
 
     def test_memcached(self):
         ports = [self.serve(f"memcached -l 127.0.0.1 -u {getpass.getuser()} -I 2m -p") for _ in range(2)]
@@ -98,6 +98,12 @@ class Export(unittest.TestCase):
         self.assertNotIn("expires", records["k7"])
         self.check_ttl(records["é%41"], before, 600)
 
+        reader, writer = os.pipe()
+        os.close(reader)
+        closed = subprocess.run([sys.executable, "-B", "-m", "violet_export", "memcached", servers[0]], stdout=writer)
+        os.close(writer)
+        self.assertEqual(closed.returncode, 141)
+
         second.set("large", "v" * (MIB + 1))
         second.raw_command(b"ms %s 1 b\r\nv" % base64.b64encode(b"two words"))
         code, records, _, errors = export("memcached", servers[1])
@@ -108,8 +114,9 @@ class Export(unittest.TestCase):
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
             server = f"127.0.0.1:{closed.getsockname()[1]}"
-            for arguments in ("redis", f"redis://{server}"), ("redis", server), ("memcached", server):
+            for arguments in ("redis", f"redis://{server}"), ("memcached", server):
                 code, _, last, errors = export(*arguments)
-                self.assertEqual((code, last), (3, {"violet_dump": 1}))
+                self.assertEqual((code, last), (3, None))
                 self.assertNotIn("Traceback", errors)
-        self.assertEqual(export("memcached", "127.0.0.1:65536")[0], 2)
+            for arguments in ("memcached", "127.0.0.1:65536"), ("redis", server), ("redis", f"redis://{server}/db1"):
+                self.assertEqual(export(*arguments)[0], 2)

@@ -43,6 +43,8 @@ fn dating_is_refused_where_tombstones_cannot_tell() {
     nodes.check("load --as-of yesterday", &input, 2, "expected Unix seconds");
     nodes.check("load --as-of 1 --missing", &input, 2, "cannot be used with");
     let load = load_as_of_now();
+    let exported = r#"{"key":"k1","value":"v","written":"1700000000000000000.8000000000000000"}"#;
+    nodes.check(&format!("{load} --skip-invalid"), exported, 2, "exported before --as-of");
     nodes.client.remove(b"k1").unwrap();
     nodes.check(&load, &input, 4, "it is the only node");
     let load = load_as_of_now();

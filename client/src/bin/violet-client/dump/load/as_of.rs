@@ -19,6 +19,11 @@ use violet_client::members::import::{NodeStatus, TombstoneGaps};
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Keeps a writer ID from passing for the original time of a [rebased](crate::dump::floor) version.
 const WRITER_MIN: u64 = 1 << 63;
+/// `violet-export` gives its lines this writer, and a time that precedes their read by [`EXPORT_SKEW_NANOS`].
+const EXPORTER: u64 = 1 << 63;
+const EXPORT_SKEW_NANOS: u64 = NANOS_PER_SECOND;
+/// The time that a node reports is that of its last tick, so a moment that has just passed can seem to be in the future.
+const TICK_WAIT: Duration = Duration::from_millis(100);
 const RETRY: &str = "export again, with a moment just before that export";
 
 /// A cluster time in nanoseconds.
@@ -48,6 +53,16 @@ impl AsOf {
         Version { time: self.0, writer: WRITER_MIN | versions.time.saturating_add(line) }
     }
 
+    /// Refuses a line that was exported before the moment, because a delete in between would lose against it.
+    pub fn check_line(self, written: Option<Version>) -> Result<(), String> {
+        match written {
+            Some(Version { time, writer: EXPORTER }) if time.saturating_add(EXPORT_SKEW_NANOS) < self.0 => {
+                Err("it was exported before --as-of, so deleted keys could come back; use a moment before the export began".into())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses a cluster on which the dating cannot work.
     pub fn admit(self, cluster: &Cluster<'_>) -> Result<(), Failure> {
         let refuse = |why: &str| Failure::Refused(format!("nothing was loaded: {why}"));
@@ -56,6 +71,7 @@ impl AsOf {
                 "--as-of needs tombstones, and strict mode keeps none; stop the writers, export again, and load without it",
             ));
         }
+        std::thread::sleep(TICK_WAIT);
         let reports =
             ask(cluster).map_err(|error| Failure::NotReached(format!("nothing was loaded: {error}")))?;
         self.find_gap(&reports, u64::MAX).map_or(Ok(()), |why| Err(refuse(&why)))
@@ -86,7 +102,7 @@ impl AsOf {
                 ))
             } else if moment < gaps.skipped_until && reports.len() == 1 {
                 Some(format!(
-                    "{node} has written no tombstone for a delete since --as-of, because it is the only node; add a node, and {RETRY}"
+                    "a key that was not loaded yet has been deleted, and {node} cannot record that, because it is the only node; add a node, and {RETRY}"
                 ))
             } else if moment < gaps.skipped_until {
                 Some(format!(

@@ -170,6 +170,8 @@ impl<'a, 'c> Pass<'a, 'c> {
                     reason,
                     is_skippable: true,
                 })?;
+                let dated = self.job.as_of.map_or(Ok(()), |as_of| as_of.check_line(record.written));
+                dated.map_err(|reason| BadLine { number, reason, is_skippable: false })?;
                 return Ok(Some((number, record)));
             }
         }
