@@ -12,7 +12,7 @@ class Ratios(unittest.TestCase):
         self.assertTrue(is_current, "docs/ratios.svg is stale; run 'make bench-chart'")
 
     def test_the_tables_have_the_recorded_ratios(self):
-        pages = ("docs/benchmarks.md", "docs/reference/benchmark-rows.md")
+        pages = ("docs/benchmarks.md", "testclient/records/benchmark-rows.md")
         page = "".join((ratios.ROOT / name).read_text(encoding="utf-8") for name in pages)
         shown = dict(re.findall(r"^\| `([\w-]+)` \|.*\| ([\d.]+) \| [^|]+ \|$", page, re.MULTILINE))
         # The manual gives the rows with a space in their name as rates, or in a sentence.

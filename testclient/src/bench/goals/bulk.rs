@@ -1,6 +1,6 @@
 //! The rows that time one pass over all keys: the command line's scan, a join and a restart.
 //!
-//! See "Bulk goals" in `docs/reference/benchmark-rows.md`.
+//! See "Bulk goals" in `testclient/records/benchmark-rows.md`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;

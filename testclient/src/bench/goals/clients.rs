@@ -1,7 +1,7 @@
 //! The rows that compare a [`ClientLoad`] with Redis, with memcached or with Violet's best case.
 //!
 //! Each side has servers of its own, which run throughout and take turns.
-//! See "Client goals" in `docs/reference/benchmark-rows.md`.
+//! See "Client goals" in `testclient/records/benchmark-rows.md`.
 
 use anyhow::{Context, Result};
 use violet_measure::bench::pipelined::{Change, Protocol, ThroughLibrary};

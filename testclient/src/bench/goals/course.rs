@@ -1,4 +1,4 @@
-//! The rows on the course's network. See "The course's network" in `docs/reference/benchmark-rows.md`.
+//! The rows on the course's network. See "The course's network" in `testclient/records/benchmark-rows.md`.
 //!
 //! Each node has a namespace in the link emulator, whose router counts every packet. The load is an R cell of the graders' grid.
 

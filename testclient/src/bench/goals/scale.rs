@@ -1,4 +1,4 @@
-//! The rows of course clients on large clusters. See "Large clusters" in `docs/reference/benchmark-rows.md`.
+//! The rows of course clients on large clusters. See "Large clusters" in `testclient/records/benchmark-rows.md`.
 //!
 //! Even an idle cluster of this size disturbs another one, so two releases take turns by starting anew.
 

@@ -1,6 +1,6 @@
 //! The rows in which a node's bookkeeping must keep up with saturating writes on the memcached port.
 //!
-//! See "Steady service" in `docs/reference/benchmark-rows.md`.
+//! See "Steady service" in `testclient/records/benchmark-rows.md`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The rows that depend on the disk, and the node with a data directory that each of them starts.
 //!
-//! See "Storage goals" in `docs/reference/benchmark-rows.md`.
+//! See "Storage goals" in `testclient/records/benchmark-rows.md`.
 
 mod amplification;
 mod cgroup;

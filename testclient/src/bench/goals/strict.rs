@@ -1,7 +1,7 @@
 //! The rows of `consistency=strict`: against the default mode, Redis and etcd.
 //!
 //! All clusters of a row run throughout and take turns. Strict mode is sampled only with complete chains, because
-//! shorter ones would be faster. See "Strict mode goals" in `docs/reference/benchmark-rows.md`.
+//! shorter ones would be faster. See "Strict mode goals" in `testclient/records/benchmark-rows.md`.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
