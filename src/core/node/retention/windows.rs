@@ -53,6 +53,12 @@ impl Windows {
         self.0.push(Window { member: member.0, times, has_returned: false, in_sync_since: None });
     }
 
+    /// Like [`Self::open`], for a member that is present.
+    pub(super) fn open_for_returned(&mut self, member: MemberId, times: Range<u64>) {
+        self.open(member, times);
+        self.0.last_mut().expect("it was just opened").has_returned = true;
+    }
+
     /// Closes each window for whose member and end time `is_selected` returns true.
     pub(super) fn close_where(&mut self, is_selected: impl Fn(MemberId, Instant) -> bool) {
         self.0.retain(|window| !is_selected(MemberId(window.member), Instant::from_nanos(window.times.end)));
