@@ -3,6 +3,7 @@
 //! comes ends the test after a while.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use violet_cli_support::signals::uninterrupted;
@@ -46,9 +47,12 @@ pub struct Received {
 }
 
 impl Server {
-    /// Opens a socket on a free port.
+    /// Opens a socket on a loopback address of its own, where the retries of another test to a port that is free again cannot reach it.
     pub fn open() -> Self {
-        let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
+        static OPENED: AtomicU8 = AtomicU8::new(0);
+        let [.., high, low] = std::process::id().to_be_bytes();
+        let host = [127, OPENED.fetch_add(1, Ordering::Relaxed) % 254 + 1, high, low];
+        let socket = UdpSocket::bind(SocketAddr::from((host, 0))).unwrap();
         socket.set_read_timeout(Some(SCRIPT_WAIT_MAX)).unwrap();
         Self { socket }
     }
