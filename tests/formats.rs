@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 use violet_client::{Client, Format};
 
 /// Bytes of a slot in format 1.
@@ -60,7 +61,9 @@ fn items_of_record_format_2_open_whole() {
         client.get_item(key).expect("it answers").map(|item| (item.value, item.flags, item.ttl.is_some()))
     };
     assert_eq!(get(&[b'n'; 250]), Some((b"long".to_vec(), 7, false)));
-    assert_eq!(get(b"lasting"), Some((b"x".to_vec(), 0, true)));
+    // This item expires in July 2036.
+    let is_alive = SystemTime::now() < SystemTime::UNIX_EPOCH + Duration::from_secs(2_100_000_000);
+    assert_eq!(get(b"lasting"), is_alive.then(|| (b"x".to_vec(), 0, true)));
     assert_eq!(get(b"count"), Some((b"42".to_vec(), 0, false)));
     assert_eq!(get(b"flushed"), None);
 }
