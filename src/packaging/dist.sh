@@ -145,6 +145,7 @@ tree() {
   install -D -m 644 -t "$1/share/violet" "$here/../../client/python/violet.py" "$here/../../client/python/violet_django.py" \
     "$here/../../client/java/Violet.java" "$here/compose.yaml"
   install -m 755 "$here/../../client/python/violet_export.py" "$1/bin/violet-export"
+  gzip -9n <"$here/violet-export.1" >"$1/share/man/man1/violet-export.1.gz"
   cp -R "$here/../../docs/." "$here/../../LICENSE" "$stage/NOTICES" "$1/share/doc/violet/"
   # The packages have no sources, so a link that leaves the manual becomes its text.
   sed -i -E 's|\[([^][]*)\]\(\.\./[^)]*\)|\1|g' "$1"/share/doc/violet/*.md
