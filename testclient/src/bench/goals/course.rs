@@ -36,7 +36,7 @@ const SAMPLES_PER_WINDOW: u32 = 5;
 pub fn measure(runner: &Runner<'_>, course: Course) -> Measured {
     needs_root().map_err(skip)?;
     let mut is_limited = false;
-    let samples = runner.alternate_builds(OTHER, |series, violet| {
+    let samples = runner.alternate_builds(|series, violet| {
         // The thread that opens a network cannot leave it.
         let sample_in_network = || {
             let network = runner.pinned(Pinning::Free, || open_network(runner.seed, course.loss))?;
@@ -54,7 +54,6 @@ pub fn measure(runner: &Runner<'_>, course: Course) -> Measured {
     let notes = [
         packets(VIOLET),
         packets(OTHER),
-        runner.arguments.other.is_none().then(|| "no --other (OTHER) to compare with".to_owned()),
         is_limited.then(|| "the emulator added delay of its own".to_owned()),
     ];
     Ok((samples, Vec::from_iter(notes.into_iter().flatten()).join("; ")))

@@ -1,7 +1,5 @@
 //! Reduces a row's samples to its figure and verdict. Ratios are taken within a round, so drift cancels.
 
-use super::rows::Scale;
-use super::sample::RELEASE;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -10,7 +8,7 @@ use serde::Serialize;
 use violet_measure::bench::Peer;
 use violet_results::statistics::Estimate;
 
-use super::rows::{Comparison, Goal, Method, Row, Storage};
+use super::rows::{Comparison, Goal, Method, Row, Scale, Storage};
 use super::sample::{
     BARE_IO, BEST_CASE, DEFAULT_MODE, DEFAULT_SETTINGS, ECHO, ETCD, MEMCACHED, OTHER, PEAK, PROXIED,
     RESTARTED, Sample, VIOLET, WITHOUT_IO, WRITE_CALLS,
@@ -114,11 +112,11 @@ impl Outcome {
             Method::Scale(_, Scale::Crash(_) | Scale::Pause | Scale::Start | Scale::Datagrams) => {
                 Summary::of(samples.iter().map(compared))
             }
-            Method::Course(course) if course.quantity().is_some() => {
-                Summary::of(series(&samples, VIOLET).map(compared))
-            }
+            // These rows have no peer, so their figure is a ratio only with `--other`.
+            Method::Course(_) | Method::Scale(_, Scale::Rate | Scale::IdleCpu | Scale::IdleBytes) => baseline
+                .map(|name| ratios[name])
+                .or_else(|| Summary::of(series(&samples, VIOLET).map(compared))),
             Method::Compare(_)
-            | Method::Course(_)
             | Method::Scale(..)
             | Method::Overload(_)
             | Method::Memory
@@ -185,7 +183,6 @@ pub fn series_names() -> impl Iterator<Item = &'static str> {
         PROXIED,
         ECHO,
         ETCD,
-        RELEASE,
         OTHER,
     ]
     .into_iter()
@@ -322,10 +319,16 @@ mod tests {
     }
 
     #[test]
-    fn course_rates_are_relative_and_retries_are_absolute() {
+    fn a_row_without_a_peer_is_relative_only_to_another_build() {
         let samples = [rates(VIOLET, &[6.0]), rates(OTHER, &[4.0])].concat();
-        check("course-busy", &samples, Some(1.5), Verdict::Reached);
-        check("course-busy", &samples[..1], None, Verdict::Skipped);
+        for row in ["course-busy", "r64-n40", "idle-cpu-n60", "idle-bytes-n60"] {
+            check(row, &samples, Some(1.5), Verdict::Measured);
+            check(row, &samples[..1], Some(6.0), Verdict::Measured);
+        }
+    }
+
+    #[test]
+    fn retries_are_absolute() {
         for (retries, verdict) in [(0.0, Verdict::Reached), (0.3, Verdict::Missed)] {
             check(
                 "course-retries",

@@ -810,9 +810,9 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "r64-n40",
-        what: "40 nodes, 64 clients of random nodes / 0.2.0",
+        what: "40 nodes, 64 clients of random nodes: requests/s, or the ratio to --other",
         method: Method::Scale(40, Scale::Rate),
-        goal: Some(Goal::AtLeast(1.4)),
+        goal: None,
     },
     Row {
         name: "r64-n99",
@@ -828,9 +828,9 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "r64-n100",
-        what: "100 nodes, 64 clients of random nodes / 0.2.0",
+        what: "100 nodes, 64 clients of random nodes: requests/s, or the ratio to --other",
         method: Method::Scale(100, Scale::Rate),
-        goal: Some(Goal::AtLeast(2.2)),
+        goal: None,
     },
     Row {
         name: "datagrams-n100",
@@ -840,15 +840,15 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "idle-cpu-n60",
-        what: "60 idle nodes: CPU time / 0.2.0",
+        what: "60 idle nodes: CPU µs per node and second, or the ratio to --other",
         method: Method::Scale(60, Scale::IdleCpu),
-        goal: Some(Goal::AtMost(0.5)),
+        goal: None,
     },
     Row {
         name: "idle-bytes-n60",
-        what: "60 idle nodes: bytes sent / 0.2.0",
+        what: "60 idle nodes: bytes per node and second, or the ratio to --other",
         method: Method::Scale(60, Scale::IdleBytes),
-        goal: Some(Goal::AtMost(0.25)),
+        goal: None,
     },
     Row {
         name: "steady-n40",
@@ -858,19 +858,19 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         name: "course-busy",
-        what: "20 nodes, 5 ms delay, 512 clients of random nodes / 0.3.0",
+        what: "20 nodes, 5 ms delay, 512 clients of random nodes: requests/s, or the ratio to --other",
         method: Method::Course(Course { clients: 512, loss: Loss::Nowhere }),
-        goal: Some(Goal::AtLeast(1.4)),
+        goal: None,
     },
     Row {
         name: "course-idle",
-        what: "20 nodes, 5 ms delay, 16 clients of random nodes / 0.3.0",
+        what: "20 nodes, 5 ms delay, 16 clients of random nodes: requests/s, or the ratio to --other",
         method: Method::Course(Course { clients: 16, loss: Loss::Nowhere }),
-        goal: Some(Goal::AtLeast(1.0)),
+        goal: None,
     },
     Row {
         name: "course-loss",
-        what: "20 nodes, 5 ms delay, 2.5% loss, 512 clients of random nodes / 0.3.0",
+        what: "20 nodes, 5 ms delay, 2.5% loss, 512 clients of random nodes: requests/s, or the ratio to --other",
         method: Method::Course(Course { clients: 512, loss: Loss::Everywhere }),
         goal: None,
     },

@@ -18,7 +18,7 @@ use violet_results::result_file;
 
 use super::outcome::{Outcome, Summary, Verdict};
 use super::rows::{CLIENTS, Comparison, Method, Row};
-use super::sample::{self, ECHO, PEAK, Sample, VIOLET, rss_bytes};
+use super::sample::{self, ECHO, OTHER, PEAK, Sample, VIOLET, rss_bytes};
 use super::{bulk, clients, course, one_node, steady, storage, strict};
 use crate::bench::subjects::{self, FSYNC_ALWAYS, PORTS, REPLICAS, Running};
 use crate::servers::client_loads::HEADER_BYTES;
@@ -143,13 +143,12 @@ impl<'a> Runner<'a> {
     /// Samples this build and that of `--other`, if any, in turns. `take` gets the series and the binary.
     pub fn alternate_builds(
         &self,
-        other_series: &'static str,
         mut take: impl FnMut(&'static str, &Path) -> Result<Vec<Sample>>,
     ) -> Result<Vec<Sample>> {
         let (mut sides, mut samples) = (vec![(VIOLET, &self.violet)], Vec::new());
         if let Some(other) = &self.arguments.other {
             ensure!(other.is_file(), "--other: {} not found", other.display());
-            sides.push((other_series, other));
+            sides.push((OTHER, other));
         }
         for _ in 0..self.rounds.min(LONG_ROUNDS_MAX) {
             for &(series, violet) in &sides {

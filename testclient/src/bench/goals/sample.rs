@@ -28,10 +28,8 @@ pub const RESTARTED: &str = "violet restarted";
 pub const DEFAULT_MODE: &str = "default mode";
 /// Routed batches of plain keys that all exist.
 pub const BEST_CASE: &str = "violet best case";
-/// The binary of `--other` in the course rows.
+/// The binary of `--other`.
 pub const OTHER: &str = "violet other";
-/// The binary of `--other` in the scale rows, which is release 0.2.0.
-pub const RELEASE: &str = "violet 7f48d71";
 /// In a row of the memcached port or of course clients, Redis for clients that cannot route either.
 pub const PROXIED: &str = "redis behind twemproxy";
 /// In the row of the 2015 design, the same cluster without its settings.

@@ -1,6 +1,6 @@
 //! The rows of course clients on large clusters. See "Large clusters" in `testclient/records/benchmark-rows.md`.
 //!
-//! Even an idle cluster of this size disturbs another one, so two releases take turns by starting anew.
+//! Even an idle cluster of this size disturbs another one, so two builds take turns by starting anew.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +18,7 @@ use violet_measure::bench::{Peer, Pinning, is_installed};
 use super::outcome::{Measured, Summary, skip};
 use super::rows::{Scale, Scheduling};
 use super::runner::{LONG_ROUNDS_MAX, Runner};
-use super::sample::{self, DEFAULT_SETTINGS, PEAK, PROXIED, RELEASE, Sample, VIOLET};
+use super::sample::{self, DEFAULT_SETTINGS, PEAK, PROXIED, Sample, VIOLET};
 use crate::bench::counters::Counters;
 use crate::bench::load::{FILL_CLIENTS, GET_PERCENT, KEYS, VALUE_BYTES, workload};
 use crate::bench::subjects::{self, PORTS, Running, Sharding};
@@ -76,10 +76,10 @@ pub fn measure(runner: &Runner<'_>, nodes: usize, method: Scale) -> Measured {
         Scale::Redis(scheduling) => against_redis(runner, nodes, scheduling, Sharding::Cluster),
         Scale::ProxiedRedis => against_redis(runner, nodes, Scheduling::Default, Sharding::Proxy),
         Scale::Design2015 => both_designs(runner, nodes),
-        Scale::Rate => against_release(runner, nodes, &|series, cluster| {
-            closed_loop(runner, series, cluster, 64, PERIOD)
-        }),
-        Scale::IdleCpu | Scale::IdleBytes => against_release(runner, nodes, &|series, cluster| {
+        Scale::Rate => {
+            each_build(runner, nodes, &|series, cluster| closed_loop(runner, series, cluster, 64, PERIOD))
+        }
+        Scale::IdleCpu | Scale::IdleBytes => each_build(runner, nodes, &|series, cluster| {
             let read = || match method {
                 Scale::IdleCpu => Ok(Counters::look(&cluster.pids()).processor_nanos / 1_000),
                 _ => loopback_bytes(),
@@ -114,11 +114,8 @@ fn with_cluster(
 
 type Sampler<'a> = &'a dyn Fn(&'static str, &OwnCluster) -> Result<Vec<Sample>>;
 
-fn against_release(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Result<Vec<Sample>> {
-    if runner.arguments.other.is_none() {
-        return Err(skip("it needs the binary of release 0.2.0 as --other (OTHER)"));
-    }
-    runner.alternate_builds(RELEASE, |series, violet| {
+fn each_build(runner: &Runner<'_>, nodes: usize, take: Sampler<'_>) -> Result<Vec<Sample>> {
+    runner.alternate_builds(|series, violet| {
         with_cluster(runner, violet, (nodes, Pinning::Free), &|it| take(series, it))
     })
 }
