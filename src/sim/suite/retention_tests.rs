@@ -22,6 +22,28 @@ breaks! {
 }
 
 #[test]
+fn a_crash_just_after_gc_loses_no_retained_tombstone() {
+    const STEP: &str = "run 10ms\nrecords\n";
+    for (memory, removal) in [
+        ("memory=short", "write expire k*8 via n0"),
+        ("", "write delete k*8 via n0\nforget n1 via n0\nrun 10s"),
+    ] {
+        let start = format!(
+            "nodes 3 data=yes hint-keep-s=10 {memory} durability=sync\n\
+             run 3s\nwrite set k*8 via n0\nterminate n1\nrun 3s\n{removal}\n"
+        );
+        let played = play(&(start.clone() + &STEP.repeat(500))).unwrap();
+        let counts: Vec<_> = played.lines().filter(|line| line.starts_with("  n0 ")).collect();
+        let collected = counts.iter().rposition(|count| Some(count) != counts.last()).unwrap() + 1;
+        // GC has been written to the log by then, and the next tick has not run.
+        let steps = STEP.repeat(collected + 3);
+        let end = "crash n0\ncrash n2\nstart n0\nstart n2\nrun 5s\nstart n1\nrun 2s\nverify\nexceptions";
+        let played = play(&format!("{start}{steps}{end}")).unwrap();
+        assert!(played.ends_with("verify\nexceptions\n  none\n"), "{:?}", played.rsplit_once("verify"));
+    }
+}
+
+#[test]
 fn a_hot_key_survives_beside_a_smaller_or_dead_node() {
     let round = |round: usize| {
         let sets: String =

@@ -11,6 +11,7 @@
 //! write. A missing entry can let a deleted key return, but loses no data.
 
 use super::running_checksum::Checkpoint;
+use crate::log::{self, Log};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,6 +26,8 @@ const CAPACITY_PER_ENTRY: usize = 2_048;
 const ENTRIES_MAX: usize = 1 << 17;
 /// Unmarked keys get an entry only while less than this fraction (1/n) of the table is used.
 const UNMARKED_SHARE: usize = 4;
+/// Starts the log note of a page: an annex of the receipts, of the second kind.
+const NOTE_PREFIX: [u8; 4] = [3, 0, 1, 1];
 
 /// The version times for which tombstones are retained.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,6 +82,19 @@ pub struct Entry {
 /// Entries with the hashes of their keys.
 pub type Page = Vec<(u64, Entry)>;
 
+/// Appends entries to the log.
+pub fn log_page(log: &Log, page: &[(u64, Entry)]) {
+    let note = postcard::to_extend(page, NOTE_PREFIX.to_vec()).expect("a vector takes any length");
+    log.append(&log::Entry::Receipts { note: &note });
+}
+
+/// The entries that [`log_page`] has put into a log entry; `None` for any other.
+#[must_use]
+pub fn page_in(entry: &log::Entry<'_>) -> Option<Page> {
+    let log::Entry::Receipts { note } = entry else { return None };
+    postcard::from_bytes(note.strip_prefix(&NOTE_PREFIX)?).ok()
+}
+
 impl Entry {
     /// An entry without a tombstone, which is marked at a version time if one is given.
     fn new(partition: u16, mark: Option<u64>) -> Self {
@@ -121,7 +137,8 @@ struct Table {
 }
 
 impl Table {
-    fn merge(&mut self, hash: u64, new: Entry) {
+    /// Returns the key's entry if it has changed.
+    fn merge(&mut self, hash: u64, new: Entry) -> Option<Entry> {
         let old = self.entries.get(&hash).copied();
         let merged = old.map_or(new, |old| old.merged(new));
         let has_spare_room = self.entries.len() < self.entries_max / UNMARKED_SHARE;
@@ -129,7 +146,7 @@ impl Table {
             || self.scope.has_mark(&new)
             || (has_spare_room && self.scope.is_apart_at(new.time)))
         {
-            return;
+            return None;
         }
         if old.is_none() && self.entries_max <= self.entries.len() {
             self.refused += 1;
@@ -138,7 +155,9 @@ impl Table {
             self.partitions.extend((merged.time != 0).then_some(merged.partition));
             self.unlogged.extend(old.is_none_or(|old| !old.is_unlogged).then_some(hash));
             self.entries.insert(hash, Entry { is_unlogged: true, ..merged });
+            return Some(merged);
         }
+        None
     }
 }
 
@@ -164,14 +183,21 @@ impl RetainedTombstones {
         std::mem::take(&mut table.refused)
     }
 
-    /// Retains a tombstone of this version time if it or its key's mark is in scope. Call it before the record is dropped.
-    pub fn on_collected(&self, partition: u16, key: &[u8], time: u64) {
+    /// Retains a tombstone of this version time if it or its key's mark is in scope. Call it before the record is dropped, so
+    /// that the entry precedes the drop in the log, and a crash cannot lose both the record and its entry.
+    pub fn on_collected(&self, log: Option<&Log>, partition: u16, key: &[u8], time: u64) {
         let mut table = self.0.lock();
-        if !table.scope.windows.is_empty() {
-            let mark = table.scope.windows.iter().any(|window| window.contains(&time)).then_some(time);
-            // A replay collects before the first tick.
-            let collected_at = table.now.max(Checkpoint::before(time));
-            table.merge(xxh3_64(key), Entry { time, collected_at, ..Entry::new(partition, mark) });
+        if table.scope.windows.is_empty() {
+            return;
+        }
+        let mark = table.scope.windows.iter().any(|window| window.contains(&time)).then_some(time);
+        // A replay collects before the first tick.
+        let (hash, collected_at) = (xxh3_64(key), table.now.max(Checkpoint::before(time)));
+        let changed = table.merge(hash, Entry { time, collected_at, ..Entry::new(partition, mark) });
+        drop(table);
+        // The entry also waits for the next tick's page, because a log takes nothing while it is replayed or crowded.
+        if let Some((entry, log)) = changed.zip(log).filter(|(_, log)| log.admits_bookkeeping()) {
+            log_page(log, &[(hash, entry)]);
         }
     }
 
@@ -267,8 +293,8 @@ impl Marker {
     }
 
     /// See [`RetainedTombstones::on_collected`].
-    pub(super) fn on_collected(&self, slot: usize, key: &[u8], time: u64) {
-        self.table.on_collected(self.partition(slot), key, time);
+    pub(super) fn on_collected(&self, log: Option<&Log>, slot: usize, key: &[u8], time: u64) {
+        self.table.on_collected(log, self.partition(slot), key, time);
     }
 
     fn partition(&self, slot: usize) -> u16 {
@@ -298,7 +324,7 @@ mod tests {
         }
         assert_eq!(table.count(), 0);
         for (key, second) in [(b"a", 30), (b"b", 30), (b"c", 30), (b"d", 10)] {
-            marker.on_collected(0, key, second * SECOND);
+            marker.on_collected(None, 0, key, second * SECOND);
         }
         let retained = || ([b"a", b"b", b"c", b"d"].map(|key| table.of(key).time / SECOND), table.count());
         assert_eq!(retained(), ([0, 30, 30, 10], 3));
@@ -311,8 +337,8 @@ mod tests {
         let (table, capacity_bytes) = (RetainedTombstones::default(), 40 * CAPACITY_PER_ENTRY);
         let scope = Scope { windows: WINDOWS.to_vec(), apart_since: Some(10 * SECOND) };
         table.set_scope(&scope, capacity_bytes);
-        (0..50).for_each(|key| table.on_collected(0, &[key], 30 * SECOND));
-        (50..80).for_each(|key| table.on_collected(0, &[key], 10 * SECOND));
+        (0..50).for_each(|key| table.on_collected(None, 0, &[key], 30 * SECOND));
+        (50..80).for_each(|key| table.on_collected(None, 0, &[key], 10 * SECOND));
         assert_eq!((table.count(), table.tick(0)), (40, 0));
         table.set_scope(&Scope { apart_since: None, ..scope }, capacity_bytes);
         assert_eq!(table.count(), 30);
@@ -322,7 +348,7 @@ mod tests {
     fn above_its_limits_a_table_counts_what_it_refuses() {
         for (capacity_bytes, limit) in [(10 * CAPACITY_PER_ENTRY, 10), (usize::MAX, ENTRIES_MAX)] {
             let table = table_for(capacity_bytes);
-            (0..limit + 3).for_each(|key| table.on_collected(0, &key.to_le_bytes(), 10 * SECOND));
+            (0..limit + 3).for_each(|key| table.on_collected(None, 0, &key.to_le_bytes(), 10 * SECOND));
             assert_eq!((table.count(), table.tick(0)), (limit, 3));
         }
     }
@@ -332,8 +358,8 @@ mod tests {
         let [source, target] = [usize::MAX; 2].map(table_for);
         source.tick(40 * SECOND);
         target.tick(50 * SECOND);
-        (0..10).for_each(|key: u8| source.on_collected((key % 2).into(), &[key], 10 * SECOND));
-        target.on_collected(0, &[0], 10 * SECOND);
+        (0..10).for_each(|key: u8| source.on_collected(None, (key % 2).into(), &[key], 10 * SECOND));
+        target.on_collected(None, 0, &[0], 10 * SECOND);
         let mut next = Some(0);
         while let Some(from) = next {
             let (page, rest) = source.page(from, 3, |partition| partition == 0);

@@ -166,7 +166,12 @@ impl Shard {
                 return shard.mark(place, found, Delete);
             }
             if let Some(marker) = &shard.marker {
-                marker.on_collected(place.slot, shard.slabs.key_bytes(found.head), time);
+                marker.on_collected(
+                    shard.log.as_deref(),
+                    place.slot,
+                    shard.slabs.key_bytes(found.head),
+                    time,
+                );
             }
             shard.purged_until = shard.purged_until.max(time);
             shard.remove(place, found.position, found.head);
