@@ -1,6 +1,6 @@
 //! The rows of course clients on large clusters. See "Large clusters" in `testclient/records/benchmark-rows.md`.
 //!
-//! Even an idle cluster of this size disturbs another one, so two builds take turns by starting anew.
+//! Even an idle cluster of this size disturbs another one, so two builds take turns, each on a new cluster.
 
 use std::net::SocketAddr;
 use std::path::Path;
