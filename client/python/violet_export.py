@@ -156,8 +156,10 @@ def export_memcached(server: tuple[str, int], dump: Dump) -> None:
         with socket.create_connection(server, TIMEOUT) as connection, tempfile.TemporaryFile() as listing:
             replies = connection.makefile("rb")
             connection.sendall(b"lru_crawler metadump hash\r\n")
-            while (line := replies.readline()).startswith(b"key="):
-                listing.write(line.split()[0][4:] + b"\n")
+            # Recent versions begin the listing with OK.
+            while (line := replies.readline()).startswith((b"key=", b"OK\r\n")):
+                if line.startswith(b"key="):
+                    listing.write(line.split()[0][4:] + b"\n")
             if line != b"END\r\n":
                 raise ExportError(
                     f"listing the keys needs memcached 1.6.9 or later and an idle LRU crawler, but it sent {line!r}"

@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 import pymemcache
 import redis
@@ -109,6 +110,16 @@ class Export(unittest.TestCase):
         code, records, _, errors = export("memcached", servers[1])
         self.assertEqual((code, len(records)), (1, 1))
         self.assertIn("2 left out", errors)
+
+    def test_a_listing_may_begin_with_ok(self):
+        for ending, expected in (b"END", 0), (b"ERROR locked try again later", 3):
+            with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+                listener.settimeout(120)
+                exported = pool.submit(export, "memcached", f"127.0.0.1:{listener.getsockname()[1]}")
+                with listener.accept()[0] as connection:
+                    connection.recv(100)
+                    connection.sendall(b"OK\r\n%s\r\n" % ending)
+                    self.assertEqual(exported.result()[0], expected)
 
     def test_a_failure_leaves_no_trailer(self):
         with socket.socket() as closed:
