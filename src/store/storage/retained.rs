@@ -195,8 +195,8 @@ impl RetainedTombstones {
         let (hash, collected_at) = (xxh3_64(key), table.now.max(Checkpoint::before(time)));
         let changed = table.merge(hash, Entry { time, collected_at, ..Entry::new(partition, mark) });
         drop(table);
-        // The entry also waits for the next tick's page, because a log takes nothing while it is replayed or crowded.
-        if let Some((entry, log)) = changed.zip(log).filter(|(_, log)| log.admits_bookkeeping()) {
+        // The entry also waits for the next tick's page, because a log takes nothing while it is replayed.
+        if let Some((entry, log)) = changed.zip(log) {
             log_page(log, &[(hash, entry)]);
         }
     }
