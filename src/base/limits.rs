@@ -43,7 +43,7 @@ pub struct Limits {
     pub switch_paths_ms: u64,
     /// With `backups`, the length at which a segment is closed, unless the memory allows only shorter ones.
     pub segment_bytes_max: usize,
-    /// If not, the node drops each receipt at once, and logs its state like a directory that has none. It then prunes by contact times.
+    /// If not, the node drops each receipt at once, and logs its state like a directory that has none.
     pub keeps_receipts: bool,
     /// If not, the node looks for no relay across a cut link.
     pub uses_relays: bool,

@@ -190,7 +190,6 @@ metrics! {
         RepairPullsFailed "repair_pulls_failed" "pulls" "Partition transfers or repairs that failed and will be retried."
         RepairRecords "repair_records" "records" "Missing or outdated records copied from another replica."
         ValuesPruned "values_pruned" "records" "Values dropped after an absence, because other members had deleted or replaced them."
-        ValuesPrunedByContact "values_pruned_by_contact" "records" "Pruned values for which contact times decided, because a receipt was missing."
         RetentionRefused "retention_refused" "records" "Keys that did not fit into the table of retained tombstones, so that an absent member can bring them back."
         ReadRepairs "read_repairs" "records" "Records sent by read repair."
         ReadRepairsSkipped "read_repairs_skipped" "records" "Read repairs left to anti-entropy because the repair budget was exhausted."

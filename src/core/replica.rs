@@ -29,7 +29,6 @@ pub mod state;
 pub mod steps;
 pub mod tokens;
 pub mod transfer;
-pub mod unreplicated;
 mod visible;
 pub mod witness;
 mod write;
@@ -43,7 +42,6 @@ use numbers::Numbers;
 use receipts::Receipts;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use unreplicated::SkipMarks;
 use violet_base::ids::Version;
 use violet_base::inject::Bugs;
 use violet_base::time::{Duration, Instant};
@@ -62,8 +60,6 @@ pub struct Replica {
     pub journal: Arc<Journal>,
     /// Writes kept for unavailable replicas.
     pub hints: Hints,
-    /// Which acknowledged writes other replicas may lack.
-    pub skip_marks: SkipMarks,
     /// Witnessed writes that their coordinator has not replicated here yet.
     pub witnesses: Witnesses,
     /// What is known about gaps in this data.
@@ -102,7 +98,6 @@ impl Replica {
     pub fn new(engine: Arc<dyn Engine>, journal: Journal, hints: Hints, witnesses: Witnesses) -> Self {
         let journal = Arc::new(journal);
         Self {
-            skip_marks: SkipMarks::new(Arc::clone(&journal)),
             receipts: Receipts::new(Arc::clone(&engine), Arc::clone(&journal)),
             engine,
             journal,

@@ -113,8 +113,13 @@ impl Foundation {
             stale_after,
         );
         anti_entropy.adopt(&view, &view);
-        let reconciler =
-            Reconciler::new(Arc::clone(&replica), Arc::clone(&states), link.clone(), Arc::clone(&clock));
+        let reconciler = Reconciler::new(
+            Arc::clone(&replica),
+            Arc::clone(&states),
+            link.clone(),
+            Arc::clone(&clock),
+            config,
+        );
         let settings = Settings::new(config);
         let cluster_config = &boot.cluster_config;
         let keys = AccessKeys::new(

@@ -3,7 +3,7 @@
 //!
 //! After a restart, a restore or a salvage ([`directory`]), and after a pause or a network partition ([`returns`]), the node asks the
 //! other members which tombstones they have collected. If it may have missed one, they become its *reference nodes*, and it
-//! [prunes](prune) against their listings.
+//! [prunes](prune) against their listings. If pruning cannot find all deleted keys, it [stays out](outdated).
 //!
 //! Invariant: while a reachable reference node has yet to answer or to list, the node ends no sync and shares no record.
 //! The check with a reference node that fails is deferred until it returns.
@@ -11,6 +11,7 @@
 mod absences;
 mod directory;
 mod listing;
+mod outdated;
 mod prune;
 mod reported;
 mod returns;
@@ -22,6 +23,7 @@ mod uncovered;
 pub use absences::Absence;
 pub use directory::{StoredDirectory, missed_since};
 pub use listing::answer;
+pub use outdated::{Cause, Outdated};
 pub use uncovered::look_up;
 
 use super::Replica;
@@ -30,17 +32,20 @@ use crate::cluster::link::Link;
 use crate::cluster::{Member, Turn};
 use std::sync::Arc;
 use violet_base::clock::HybridClock;
+use violet_base::config::{Config, Switch};
 use violet_base::ids::MemberId;
 use violet_base::peer::Message;
 use violet_base::peer::notice::Notice;
 use violet_base::peer::progress::Impairment;
 use violet_base::sync::Mutex;
-use violet_base::time::{Duration, Instant};
+use violet_base::time::Duration;
 
 /// A member may have missed writes from up to this long before its last frame.
 pub const DEPARTURE_MARGIN: Duration = Duration::from_secs(5);
 /// A node whose GC has come this close to a member's departure is short of memory and cannot wait for it, so the member prunes.
 pub const COLLECTING_WITHIN: Duration = Duration::from_secs(3);
+/// Tombstones are retained for an absent member for this many times `hint-keep-s`, which is a week by default.
+pub const RETAINED_HINT_KEEPS: u32 = 168;
 /// Other outdated nodes get this long to begin their own check, before this node copies from them.
 const OTHERS_BEGIN_WITHIN: Duration = Duration::from_secs(2);
 
@@ -51,6 +56,10 @@ struct Local {
     states: Arc<ReplicaStates>,
     link: Link,
     clock: Arc<HybridClock>,
+    /// How long the members retain tombstones for an absent one.
+    retained_for: Duration,
+    /// `merge-clusters=on`.
+    admits_outdated: bool,
 }
 
 /// The checks of one node.
@@ -66,6 +75,7 @@ struct State {
     directory: directory::DirectoryCheck,
     returns: returns::Returns,
     reported: reported::Reported,
+    refusal: outdated::Refusal,
 }
 
 impl Reconciler {
@@ -76,13 +86,17 @@ impl Reconciler {
         states: Arc<ReplicaStates>,
         link: Link,
         clock: Arc<HybridClock>,
+        config: &Config,
     ) -> Self {
-        Self { local: Local { replica, states, link, clock }, state: Mutex::default() }
+        let retained_for = Duration::from_secs(config.hint_keep_s) * RETAINED_HINT_KEEPS;
+        let admits_outdated = config.merge_clusters == Switch::On;
+        let local = Local { replica, states, link, clock, retained_for, admits_outdated };
+        Self { local, state: Mutex::default() }
     }
 
     /// Handles the response to a bulk request, or its failure, if it is a listing's.
     pub fn on_bulk(&self, turn: &mut Turn<'_>, ticket: u64, response: Option<&[u8]>) {
-        let State { directory, returns, reported } = &mut *self.state.lock();
+        let State { directory, returns, reported, .. } = &mut *self.state.lock();
         for prune in [&mut directory.prune, &mut returns.prune, &mut reported.prune].into_iter().flatten() {
             prune.on_bulk(&self.local, turn, ticket, response);
         }
@@ -100,11 +114,6 @@ impl Reconciler {
 impl Local {
     fn send(&self, turn: &mut Turn<'_>, to: u16, notice: &Notice) {
         self.link.send(turn.now, turn.view, to, &Message::Notice(&notice.encode()), turn.outbox);
-    }
-
-    /// Whether the writes around this cluster time may have been replicated without receipts.
-    fn was_untracked_at(&self, time: Instant) -> bool {
-        (time - DEPARTURE_MARGIN).as_nanos() < self.replica.receipts.untracked_until().time()
     }
 }
 

@@ -201,10 +201,11 @@ impl Controller {
         }
     }
 
-    /// Exits without gossiping a departure, which would be that of the member with the same ID.
+    /// Exits without gossiping a departure, which may be that of another member with the same ID.
     fn exit_if_refused(&mut self) {
         if let Some(refusal) = self.control.refusal() {
             self.runner.log_events(&*self.node);
+            self.runner.flush();
             stderr::write(format!("violet: {refusal}\n"));
             stderr::finish();
             std::process::exit(i32::from(WRONG_USAGE));
@@ -229,6 +230,7 @@ impl Controller {
             }
             self.compare_clocks(now);
             self.control.tick(now, &mut self.runner.outbox);
+            self.exit_if_refused();
             self.copy_pool.tick(now);
             self.slow_start.tick(now, &self.node);
             self.purger.tick(now, self.node.capacity.is_near_memory_limit());

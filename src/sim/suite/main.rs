@@ -21,6 +21,7 @@ mod item_tests;
 mod limit_tests;
 mod member_list_tests;
 mod memcached_tests;
+mod outdated_tests;
 mod overview_tests;
 mod partition_tests;
 mod receipt_tests;

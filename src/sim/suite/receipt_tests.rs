@@ -1,4 +1,4 @@
-//! Pruning drops only what was deleted: with receipts, and by contact times where there are none.
+//! Pruning drops only what was deleted.
 
 use super::tests::check_reads_as_written;
 use violet_sim::Bugs;
@@ -9,18 +9,18 @@ fn without_retention() -> Bugs {
     Bugs { tombstones_are_not_retained: true, ..Bugs::default() }
 }
 
-/// Tests that each scenario reads as written with the bugs of `$base`, after `$edit` has adapted it.
+/// Tests that each scenario reads as written with the bugs of `$base`.
 macro_rules! passes {
-    ($edit:expr, $base:expr; $($name:ident: $scenario:literal,)*) => {$(
+    ($base:expr; $($name:ident: $scenario:literal,)*) => {$(
         #[test]
         fn $name() {
-            check_reads_as_written($base, &$edit(include_str!(concat!("../scenarios/", $scenario, ".txt"))));
+            check_reads_as_written($base, include_str!(concat!("../scenarios/", $scenario, ".txt")));
         }
     )*};
 }
 
 passes! {
-    String::from, without_retention();
+    without_retention();
     a_gap_outlives_a_restart_and_an_eviction: "gap_outlives_restart",
     a_failed_listing_prunes_nothing: "restart_without_tcp",
     a_returning_member_is_checked: "receipt_return",
@@ -31,21 +31,6 @@ passes! {
     different_checksums_give_no_receipt: "receipt_cut_link",
     receipts_advance_under_steady_writes: "receipt_under_steady_writes",
     a_deleted_value_is_not_copied_back: "receipt_missed_tombstone",
-}
-
-/// The scenario without receipts. There, a restored directory that restarts again revives its write, so that part is left out.
-fn without_receipts(scenario: &str) -> String {
-    let scenario = scenario.split("# Nor if it then restarts.").next().unwrap();
-    scenario.replace("data=yes", "data=yes without=receipts").replace("run 1s", "run 6s")
-}
-
-passes! {
-    without_receipts,
-    Bugs::default();
-    data_that_no_survivor_had_stays: "power_replicas_off_for_long",
-    a_newer_directory_stays: "restart_after_evicting_all",
-    marked_writes_stay_through_two_restarts: "restart_twice_keeps_sole_writes",
-    an_old_copy_loses_its_marks: "restore_with_sole_writes",
 }
 
 /// The scenario passes its checks with the bugs of `base`, and plays differently with those of `bugs`.
@@ -59,22 +44,6 @@ fn check_is_needed(base: Bugs, bugs: Bugs, scenario: &str) {
 fn losses_keep_receipts() {
     let (base, scenario) = (without_retention(), include_str!("../scenarios/receipt_after_wipeout.txt"));
     check_is_needed(base, Bugs { losses_keep_receipts: true, ..base }, scenario);
-}
-
-/// Pruning by contact times relies on the marks.
-#[test]
-fn a_write_that_skips_all_replicas_is_acknowledged_after_the_fsync_of_its_mark() {
-    let is_marked = |seconds| {
-        let script = format!(
-            "nodes 3 memory=short data=yes durability=sync\nlet lone a b = k.0 k.1 k.2\nput k=first via a\n\
-             run {seconds}s\npartition a b|lone\nfsync lone 20ms\nput k=alone via lone once\npower lone\nstart lone\nrun 1s\nmarked"
-        );
-        // After a reservation that times out, the write and its mark share an fsync.
-        let bugs = Bugs { memory_is_not_reserved: true, ..Bugs::default() };
-        !play_with(&script, bugs).unwrap().ends_with("  none\n")
-    };
-    // A power cut may keep an entry that was not fsynced, so several are tried.
-    assert!((1..12).all(is_marked));
 }
 
 #[test]

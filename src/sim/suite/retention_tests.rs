@@ -29,7 +29,7 @@ fn a_crash_just_after_gc_loses_no_retained_tombstone() {
         ("", "write delete k*8 via n0\nforget n1 via n0\nrun 10s"),
     ] {
         let start = format!(
-            "nodes 3 data=yes hint-keep-s=10 {memory} durability=sync\n\
+            "nodes 3 data=yes hint-keep-s=10 merge-clusters=on {memory} durability=sync\n\
              run 3s\nwrite set k*8 via n0\nterminate n1\nrun 3s\n{removal}\n"
         );
         let played = play(&(start.clone() + &STEP.repeat(500))).unwrap();

@@ -186,6 +186,8 @@ pub struct Host {
     pub is_foreign: bool,
     /// What its processes had written for their user.
     pub news: Vec<String>,
+    /// Its last process has exited, because its data could revive deleted keys.
+    pub(super) has_exited_outdated: bool,
     /// What else it told its user, with the level of each.
     pub events: Vec<String>,
     /// The number of datagrams that arrived while no process was running.
@@ -249,6 +251,7 @@ impl Host {
             is_gone: false,
             is_foreign: false,
             news: Vec::new(),
+            has_exited_outdated: false,
             events: Vec::new(),
             unheard: 0,
             members,
@@ -304,6 +307,7 @@ impl Host {
 
     /// Kills the process: memory and queues are lost.
     pub fn crash(&mut self) {
+        self.has_exited_outdated = false;
         self.reclaimed_until = self.reclaimed_until();
         (self.state, self.loading) = (State::Down, None);
         // Without a process, a power cut still loses what the last one left in the page cache.

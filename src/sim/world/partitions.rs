@@ -147,8 +147,7 @@ impl World {
             && !partition.blocked.iter().any(|&(a, b)| self.has_removed(a, b) || self.has_removed(b, a));
         // A restart loses the hints, so anti-entropy delivers their writes.
         let awaits_repair = |node: &Node| {
-            partition.since < node.states().restored_until()
-                && !node.replica().skip_marks.sole_writes().0.is_empty()
+            partition.since < node.states().restored_until() && !node.states().condition().has_been_in_sync()
         };
         !living().any(has_hints)
             && !living().filter_map(|host| host.process.as_ref()).any(|process| awaits_repair(&process.node))

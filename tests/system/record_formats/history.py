@@ -15,7 +15,7 @@ FAR_EXPIRY = 7_258_118_400_000
 DATAGRAM_VALUE_BYTES = 59_000
 #: The exit status of violet-client for a missing key.
 NO_SUCH_KEY = 1
-#: Longer than receipts lag, and than the margin of pruning by contact times.
+#: Longer than receipts lag.
 REPLICATED_SECONDS = 8
 
 

@@ -62,6 +62,11 @@ impl ListingReason {
         self.is_removed() || self == Self::Left
     }
 
+    /// The incarnation of its tombstone.
+    fn incarnation(self) -> Incarnation {
+        if self == Self::Left { LEFT } else { FORGOTTEN }
+    }
+
     fn of(record: &Member<Name>) -> Self {
         match (record.state(), record.incarnation()) {
             (State::Down, FORGOTTEN) => Self::Forgotten,
@@ -264,11 +269,15 @@ impl Membership {
         }
     }
 
-    /// Ends a planned leave by sending this node's own tombstone to every live member; call it a few times, then stop. Unlike a
+    /// Sends this node's own tombstone to every live member, as at the end of a planned leave; then stop. Unlike a
     /// plain Down record, it cannot be taken for a failure, in whatever order it arrives.
-    pub fn bury_self(&mut self, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
+    pub fn bury_self(&mut self, listing_reason: ListingReason, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
         let name = self.own_name();
-        let record = Member::new(Name { generation: name.generation + 1, ..name }, LEFT, State::Down);
+        let record = Member::new(
+            Name { generation: name.generation + 1, ..name },
+            listing_reason.incarnation(),
+            State::Down,
+        );
         self.send_to_all(&record, sends);
         self.leaving = true;
     }
@@ -288,8 +297,7 @@ impl Membership {
         listing_reason: ListingReason,
         sends: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) {
-        let incarnation = if listing_reason == ListingReason::Left { LEFT } else { FORGOTTEN };
-        let record = Member::new(name, incarnation, State::Down);
+        let record = Member::new(name, listing_reason.incarnation(), State::Down);
         if listing_reason == ListingReason::Forgotten {
             // Only this node knows, and the operator expects the alerts to clear now.
             self.send_to_all(&record, sends);

@@ -1,10 +1,10 @@
 //! Prunes the partitions in which another member's pull has found deleted values.
 //!
 //! A node can miss a tombstone without any outage, for example while only its link to the coordinator is cut. The other replicas
-//! do not copy such values back, so this check holds nothing up. Invariant: it prunes only by receipt.
+//! do not copy such values back, so this check holds nothing up.
 
 use super::Reconciler;
-use super::prune::{Assumed, Prune};
+use super::prune::Prune;
 use crate::cluster::Turn;
 use violet_base::ids::MemberId;
 use violet_base::peer::PartitionSet;
@@ -28,7 +28,7 @@ impl Reconciler {
         let (local, Reported { waiting, prune }) = (&self.local, &mut self.state.lock().reported);
         if prune.is_none() {
             for (member, partitions) in std::mem::take(waiting) {
-                prune.get_or_insert_default().add(local, turn, member, &partitions, Assumed::default());
+                prune.get_or_insert_default().add(local, turn, member, &partitions, None);
             }
         }
         if let Some(ended) = prune.take_if(|prune| prune.advance(local, turn)) {

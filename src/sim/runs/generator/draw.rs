@@ -229,7 +229,7 @@ impl Drawing {
         self.steps.push(Step::Load(via, mode));
     }
 
-    /// A member misses some deletes and is forgotten, which releases their tombstones. It returns with its directory all the same.
+    /// A member misses some deletes and is forgotten, which releases their tombstones. It returns with its directory, and may be refused.
     fn forget(&mut self, node: usize) {
         let how = self.pick(&[Stop::Crash, Stop::Terminate]);
         self.steps.extend([Step::Stop(node, how), Step::Run { ms: 1_000 }]);
@@ -247,7 +247,7 @@ impl Drawing {
         self.steps.extend((first..=self.nodes).chain(0..first).map(|node| Step::Restart(node, restart)));
     }
 
-    /// The receipts for a forgotten member must outlast a rolling restart. Its last keys are too recent for contact times.
+    /// The receipts for a forgotten member must outlast a rolling restart.
     fn restart_during_absence(&mut self, node: usize) {
         self.write(16);
         self.steps.extend([Step::Run { ms: 3_000 }, Step::Stop(node, Stop::Terminate), Step::Forget(node)]);

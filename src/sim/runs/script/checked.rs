@@ -44,12 +44,22 @@ impl Script {
         Ok(Vec::new())
     }
 
-    /// Waits for convergence, and reads every key through every node.
+    /// Waits for convergence, and reads every key through every node. Like an operator, it first empties the nodes that stay out.
     pub(super) fn verify(&mut self) -> Output {
-        let (restless, world) = (self.rest()?, self.world()?);
+        let (mut restless, mut emptied) = (self.rest()?, Vec::new());
+        for node in 0..self.world()?.hosts.len() {
+            let world = self.world()?;
+            if world.hosts[node].stays_out() {
+                world.lose_disk(node, true);
+                world.start(node);
+                emptied.push(format!("n{node} stayed out, and was emptied"));
+                restless = self.rest()?;
+            }
+        }
+        let world = self.world()?;
         if let Some(reason) = restless.into_iter().next() {
             world.fail("the cluster converges after faults end", reason);
-            return Ok(Vec::new());
+            return Ok(emptied);
         }
         let keys: Vec<_> = world.checked.writes.keys().cloned().collect();
         let sessions: Vec<_> = world
@@ -60,7 +70,7 @@ impl Script {
         if !await_sessions(world, &sessions) {
             world.fail("at rest, every key is readable", format!("no answer within {PATIENCE:?}"));
         }
-        Ok(Vec::new())
+        Ok(emptied)
     }
 
     /// `BYTES/s for TIME`: short-lived items, in the background.

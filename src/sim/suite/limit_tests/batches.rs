@@ -247,10 +247,7 @@ fn groups_skip_a_down_replica_and_leave_its_hints() {
             [Metric::GroupedRequests, Metric::HintsKept]
                 .map(|it| living.iter().map(|node| cluster.count(*node, it)).sum::<u64>())
         };
-        let marked_until = |cluster: &Cluster| {
-            cluster.node(0).replica().skip_marks.with_unreplicated(|it| it.skipping.until)
-        };
-        let (before, marked_before) = (totals(&cluster), marked_until(&cluster));
+        let before = totals(&cluster);
         assert_eq!(cluster.run_batch(puts(200, &keys, 10)), [Status::Success; 64]);
         let (after, hosts) = (totals(&cluster), &cluster.0.hosts);
         let is_missed = |key: &&Key| {
@@ -258,7 +255,6 @@ fn groups_skip_a_down_replica_and_leave_its_hints() {
         };
         let hints = keys.iter().filter(is_missed).count() as u64;
         assert_eq!([after[0] - before[0], after[1] - before[1]], [64, hints], "{nodes} nodes");
-        assert!(marked_before < marked_until(&cluster), "{nodes} nodes");
     }
 }
 
