@@ -101,3 +101,14 @@ fn the_survivor_of_a_long_outage_is_not_the_one_that_stays_out() {
     let played = check(&(away("data=yes", "terminate n1-n2", 1_700) + "start n1-n2\nverify"), "n0", None);
     assert_eq!(played.matches("stayed out, and was emptied").count(), 2, "{played}");
 }
+
+#[test]
+fn a_salvaged_log_heals_without_receipts() {
+    let script = "nodes 3 data=yes durability=sync hint-keep-s=10 geometry=small without=receipts\nputs 20 via n0\n\
+                  put doomed=value via n0\nput missed=value via n0\nremove doomed via n0\nrun 60s\nstop n0\n\
+                  remove missed via n1\ndamage n0 garble at doomed\ndamage n0 garble at doomed\nrun 300s\nstart n0\nrest\n\
+                  get doomed via n0\nget missed via n0\ncopies 20";
+    let played = play(script).unwrap();
+    let end = "rest\nget doomed via n0\n  no such key\nget missed via n0\n  no such key\ncopies 20\n  20 keys on 3 nodes\n";
+    assert!(played.ends_with(end), "{played}");
+}
