@@ -134,8 +134,8 @@ pub enum Entry<'a> {
         /// The counter's resulting value.
         number: u64,
     },
-    /// Two periods whose acknowledged writes other replicas may lack, in nanoseconds since the epoch. Each such entry
-    /// replaces the previous one.
+    /// Two periods whose acknowledged writes other replicas may lack, in nanoseconds since the epoch. Only old logs have
+    /// these entries, and replay skips them.
     Unreplicated {
         /// When the latest series of writes that were acknowledged without one of their replicas began and ended.
         skipping: [u64; 2],
