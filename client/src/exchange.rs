@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 pub use crate::ids::successor;
-use crate::wire::batch::{self, Batch, pieces};
+use crate::wire::batch::{self, Batch};
 use crate::wire::item;
 use crate::wire::text_parts::{self, Reassembly};
 use crate::wire::{self, Format, MessageId, Operation, Request, Response, Status};
@@ -131,8 +131,10 @@ pub const OVERLOAD_PATIENCE: Duration = Duration::from_secs(5);
 pub const RESEND_AGE_MAX: Duration = Duration::from_millis(7_600);
 /// How long to wait for a server that is overloaded and does not say for how long.
 const UNNAMED_WAIT_MS: i32 = 250;
-/// The attempts that [`Exchange::completing_text`] adds. At 10% loss, every second reply of six datagrams is incomplete.
-const TEXT_WAITS: [Duration; 20] = [Duration::from_millis(100); 20];
+/// The attempts that an incomplete text may add. At 10% loss, every second reply of six datagrams is incomplete.
+pub(crate) const TEXT_ATTEMPTS: usize = 20;
+/// The timeouts that [`Exchange::completing_text`] adds.
+const TEXT_WAITS: [Duration; TEXT_ATTEMPTS] = [Duration::from_millis(100); TEXT_ATTEMPTS];
 
 /// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,8 +247,6 @@ pub struct Exchange {
     parts: Option<Reassembly>,
     completes_text: bool,
     has_part: bool,
-    /// Set for a [size-capped read](pieces::limited_read_id).
-    pieces: Option<pieces::Reassembly>,
     state: State,
 }
 
@@ -292,15 +292,6 @@ impl Exchange {
         command.encode(format, id, &mut datagram);
         let mutates = command.verb != item::Verb::Get;
         Self { mutates, keeps_id: true, ..Self::of_datagram(format, item::COMMAND, id, datagram, policy) }
-    }
-
-    /// Continues an exchange that timed out. Its [`Self::first_sent_at`] still limits the resending of a mutation.
-    pub(crate) fn continuing(self, first_sent_at: Option<Duration>) -> Self {
-        Self { first_sent_at, has_timed_out: first_sent_at.is_some(), ..self }
-    }
-
-    pub(crate) fn first_sent_at(&self) -> Option<Duration> {
-        self.first_sent_at
     }
 
     /// Whether the datagram may still be sent; see [`RESEND_AGE_MAX`].
@@ -352,11 +343,6 @@ impl Exchange {
         self.has_part
     }
 
-    /// Joins the pieces of the reply, if the ID is that of a size-capped read.
-    pub(crate) fn joining_pieces(self) -> Self {
-        Self { pieces: pieces::batch_id_of(self.id).map(|_| pieces::Reassembly::default()), ..self }
-    }
-
     /// Prepares an encoded request that changes nothing.
     fn of_datagram(
         format: Format,
@@ -381,7 +367,6 @@ impl Exchange {
             parts: None,
             completes_text: false,
             has_part: false,
-            pieces: None,
             state: State::Sending { attempt: 0 },
         }
     }
@@ -398,7 +383,7 @@ impl Exchange {
             State::Pausing { until } if until <= now => {
                 let may_have_executed = self.mutates && self.has_timed_out;
                 if !(self.keeps_id || self.is_patient && may_have_executed) {
-                    self.id = self.next_id();
+                    self.id = successor(self.id);
                     wire::replace_id(self.format, &mut self.datagram, self.id);
                     // Under the old ID, the overload reply could be a duplicate of one to an earlier attempt.
                     self.first_sent_at = self.first_sent_at.filter(|_| self.has_timed_out);
@@ -412,14 +397,6 @@ impl Exchange {
             State::Pausing { until } => Step::WaitUntil(until),
             State::Done(_) => Step::Done,
         }
-    }
-
-    /// The ID for a restart after overload. A size-capped read keeps its limit on the reply size.
-    fn next_id(&self) -> MessageId {
-        let id = successor(self.id);
-        let limit =
-            self.pieces.as_ref().and(pieces::batch_id_of(self.id)).and_then(batch::reply_datagram_bytes);
-        limit.map_or(id, |limit| pieces::limited_read_id(limit as u16, u128::from_be_bytes(id.0) as u64))
     }
 
     fn send_attempt(&mut self, attempt: usize, now: Duration) -> Step {
@@ -451,7 +428,7 @@ impl Exchange {
             return Verdict::Foreign;
         };
         if response.id != self.id {
-            return self.join(&response).map_or(Verdict::Foreign, |whole| self.on_datagram(now, &whole));
+            return Verdict::Foreign;
         }
         let overload = self.overload_wait_ms(&response);
         match (&self.state, overload) {
@@ -478,15 +455,6 @@ impl Exchange {
                 Verdict::Accepted
             }
         }
-    }
-
-    /// Takes a piece of the reply, and returns the whole after the last one.
-    fn join(&mut self, response: &Response<'_>) -> Option<Vec<u8>> {
-        let pieces = self.pieces.as_mut().filter(|_| pieces::batch_id_of(self.id) == Some(response.id))?;
-        pieces
-            .replies_by_request(response.value?.bytes, |_| Some(0))
-            .find_map(|(_, reply)| reply)
-            .map(Vec::from)
     }
 
     /// The backoff in milliseconds, if the reply is an overload that is not final. Only protobuf replies can specify one.
@@ -990,15 +958,11 @@ mod tests {
                 &mut request,
             );
             assert!(batch.push(&request));
-            let exchange = Exchange::of_batch(&batch, Format::Raw, id, &RetryPolicy::default());
-            assert_eq!(exchange.continuing(Some(Duration::ZERO)).poll(2 * RESEND_AGE_MAX), expected);
+            let mut exchange = Exchange::of_batch(&batch, Format::Raw, id, &RetryPolicy::default());
+            assert_eq!(
+                [Duration::ZERO, 2 * RESEND_AGE_MAX].map(|now| exchange.poll(now)),
+                [Step::Send, expected]
+            );
         }
-    }
-
-    #[test]
-    fn a_second_round_inherits_the_age_of_the_first() {
-        let next = Exchange::new(&put(Format::Raw), &RetryPolicy::default()).continuing(Some(Duration::ZERO));
-        assert_eq!(next.clone().poll(RESEND_AGE_MAX), Step::Send);
-        assert_eq!(next.clone().poll(RESEND_AGE_MAX + Duration::from_nanos(1)), Step::Done);
     }
 }

@@ -57,7 +57,7 @@ pub use types::*;
 
 /// The most receive calls before timers run, so that a flood of unrelated datagrams cannot suppress timeouts.
 const RECEIVES_MAX: usize = WINDOW_MAX;
-/// The most download attempts that [`Pipeline::fetch_placement`] makes.
+/// The most download attempts that [`Pipeline::await_placement`] makes.
 const FETCHES_MAX: usize = 3;
 
 /// A pipelined client for one thread. Do not use it in both processes after a `fork`: each would take the other's replies.
@@ -201,10 +201,15 @@ impl Pipeline {
         self.follow_list();
     }
 
-    /// Blocks until the placement has arrived, [`FETCHES_MAX`] attempts have failed (one, with a single server), or the
-    /// time is `until`. `wait_max` limits each request.
-    pub(crate) fn fetch_placement(&mut self, wait_max: Duration, until: Duration) {
-        let version = self.engine.router.version();
+    /// If the first placement is due, blocks until it has arrived, [`FETCHES_MAX`] attempts have failed (one, with a single
+    /// server), or the time is `until`.
+    pub(crate) fn await_placement(&mut self, until: Duration) {
+        let router = &self.engine.router;
+        if router.placement().is_some() || !router.is_fetch_due(self.now()) || self.engine.is_failing_fast() {
+            return;
+        }
+        // A dead server must leave time for the request itself.
+        let (version, wait_max) = (router.version(), self.engine.wait_max());
         for _ in 0..FETCHES_MAX {
             self.engine.router.start_fetch(self.started.elapsed(), wait_max);
             while self.now() < until {

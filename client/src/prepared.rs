@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use crate::command::{Command, Counter, Entry, Output};
 use crate::cookies::Keys;
+use crate::exchange::is_write;
 use crate::placement::stored_key;
 use crate::results::{Error, Item, ItemError, ScanPage, Stored};
-use crate::wire::item::{self, CONFLICT, Expiry, LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, NOT_ACTIVATED, Verb};
+use crate::wire::item::{self, CONFLICT, Expiry, LARGE_VALUE_BYTES_MAX, NAME_BYTES_MAX, Verb};
 use crate::wire::{self, Format, KEY_BYTES_MAX, Key, MessageId, Operation, Request, Status, Value, scan};
 
 /// The most that a datagram adds to an item's name and value, apart from a seal: the raw header and the command's fields.
@@ -38,6 +39,13 @@ pub(crate) enum Kind {
     },
     Scan {
         wants_report: bool,
+    },
+    /// A request that the caller has built, and whose reply it reads itself. No [`Prepared`] has this kind.
+    Verbatim {
+        /// The command number, as far as the raw format can carry it.
+        number: u8,
+        is_read: bool,
+        has_key: bool,
     },
 }
 
@@ -137,7 +145,9 @@ impl<'a> Prepared<'a> {
     #[inline(always)]
     pub(crate) fn encode(&self, request: &Request<'_>, out: &mut Vec<u8>) {
         match self.kind {
-            Kind::Put | Kind::Get | Kind::Remove => wire::encode_request(request, out),
+            Kind::Put | Kind::Get | Kind::Remove | Kind::Verbatim { .. } => {
+                wire::encode_request(request, out)
+            }
             Kind::Item { .. } => self.encode_item(request.format, request.id, out),
             Kind::Scan { wants_report } => {
                 let query = scan::Query { prefix: self.arguments.name, cursor: self.arguments.value.bytes };
@@ -200,6 +210,14 @@ impl Command<'_> {
 }
 
 impl Kind {
+    pub(crate) fn verbatim(operation: &Operation<'_>) -> Self {
+        Self::Verbatim {
+            number: operation.command().try_into().unwrap_or(u8::MAX),
+            is_read: !is_write(operation) && *operation != Operation::Wipeout,
+            has_key: operation.key().is_some(),
+        }
+    }
+
     /// The command number.
     #[inline]
     pub(crate) fn number(self) -> u32 {
@@ -209,12 +227,19 @@ impl Kind {
             Self::Remove => 3,
             Self::Item { .. } => item::COMMAND,
             Self::Scan { .. } => scan::COMMAND,
+            Self::Verbatim { number, .. } => number.into(),
         }
     }
 
     #[inline]
     pub(crate) fn is_read(self) -> bool {
-        matches!(self, Self::Get | Self::Item { verb: Verb::Get, .. } | Self::Scan { .. })
+        matches!(
+            self,
+            Self::Get
+                | Self::Item { verb: Verb::Get, .. }
+                | Self::Scan { .. }
+                | Self::Verbatim { is_read: true, .. }
+        )
     }
 
     #[inline]
@@ -227,6 +252,11 @@ impl Kind {
         matches!(self, Self::Item { .. })
     }
 
+    #[inline]
+    pub(crate) fn is_verbatim(self) -> bool {
+        matches!(self, Self::Verbatim { .. })
+    }
+
     /// Whether the course protocol has this command, or its fallback.
     pub(crate) fn suits_course_server(self) -> bool {
         matches!(self, Self::Put | Self::Get | Self::Remove | Self::Item { has_fallback: true, .. })
@@ -237,7 +267,7 @@ impl Kind {
     #[inline]
     pub(crate) fn fallback(self, status: Status) -> Option<Self> {
         match (status, self) {
-            (Status::UnknownCommand | NOT_ACTIVATED, Self::Item { verb, has_fallback: true, .. }) => {
+            (Status::UnknownCommand, Self::Item { verb, has_fallback: true, .. }) => {
                 Some(if verb == Verb::Get { Self::Get } else { Self::Remove })
             }
             _ => None,
@@ -271,7 +301,9 @@ impl Kind {
             (Self::Get, Status::Success) => Ok(found(value)),
             (Self::Put | Self::Remove, Status::Success) => Ok(Output::Done),
             (Self::Get | Self::Remove, Status::NoSuchKey) => Ok(Output::NoSuchKey),
-            (Self::Get | Self::Put | Self::Remove, _) => Err(Error::Refused { server, status }),
+            (Self::Get | Self::Put | Self::Remove | Self::Verbatim { .. }, _) => {
+                Err(Error::Refused { server, status })
+            }
             (Self::Item { .. }, _) => self.item_output(server, status, item::Reply::decode(value.bytes)),
             (Self::Scan { .. }, _) => {
                 scan_output(server, status, value.bytes).map_err(|error| error.at(server))
@@ -292,7 +324,6 @@ impl Kind {
             (Status::NoSuchKey, _) => Ok(Output::NoSuchKey),
             (Status::UnknownCommand, _) => Err(ItemError::Unsupported(server)),
             (Status::InvalidValue, Verb::Get) => Err(ItemError::TooLarge),
-            (NOT_ACTIVATED, _) => Err(ItemError::NotActivated),
             (CONFLICT, Verb::Add) => Ok(Output::Exists),
             (CONFLICT, _) if has_token => Ok(Output::Changed),
             (CONFLICT, _) if verb.counts() => Err(ItemError::NotANumber),

@@ -24,7 +24,8 @@ pub(crate) fn page_policy() -> RetryPolicy {
     RetryPolicy { waits: PAGE_WAITS.to_vec(), ..RetryPolicy::once(Duration::ZERO) }
 }
 
-/// Routing state: the cached placement, its refresh schedule and recent timeouts.
+/// Routing state: the cached placement and its refresh schedule. For your own event loop, [`Self::targets`] and [`Self::on_end`]
+/// also track recent timeouts.
 #[derive(Clone, Debug)]
 pub struct ZeroHop {
     placement: Option<Placement>,
@@ -80,11 +81,6 @@ impl ZeroHop {
         self.is_doubted = true;
     }
 
-    /// Returns whether the placement is marked stale, and clears the mark.
-    pub(crate) fn take_doubt(&mut self) -> bool {
-        std::mem::take(&mut self.is_doubted)
-    }
-
     fn note_asked(&mut self, now: Duration, is_news: bool) {
         // Back off while fetches bring nothing new. The first placement always counts as new.
         self.pause = if is_news { PAUSE_MIN } else { (self.pause * 2).min(PAUSE_MAX) };
@@ -115,15 +111,7 @@ impl ZeroHop {
         targets
     }
 
-    /// The replicas of a key that are down or silent.
-    pub(crate) fn unavailable(&self, now: Duration, key: &[u8]) -> Vec<SocketAddr> {
-        let Some(placement) = &self.placement else { return Vec::new() };
-        let replicas = placement.replicas(key).iter().map(|&number| placement.members()[usize::from(number)]);
-        let is_alive = |address| replicas.clone().any(|member| member.is_alive && member.address == address);
-        placement.holders(key).filter(|&address| !is_alive(address) || self.is_silent(now, address)).collect()
-    }
-
-    pub(crate) fn is_silent(&self, now: Duration, member: SocketAddr) -> bool {
+    fn is_silent(&self, now: Duration, member: SocketAddr) -> bool {
         self.silent_until.get(&member).is_some_and(|until| now < *until)
     }
 

@@ -519,6 +519,57 @@ fn a_silent_server_is_remembered() {
     script.end();
 }
 
+/// What a command has learned about a server also serves siblings and `ask_any`.
+#[test]
+fn all_calls_avoid_a_server_that_one_found_silent() {
+    let servers = [Server::open(), Server::open()];
+    let addresses = servers.each_ref().map(Server::address);
+    let (mut client, [_silent, live]) = (Client::new(addresses.into()).unwrap(), servers);
+    let script = Script::play(move || {
+        let requests = std::iter::repeat_with(|| live.receive());
+        requests
+            .take_while(|request| !request.bytes.is_empty())
+            .for_each(|request| live.answer(&request, Status::NoSuchKey));
+    });
+    assert!((0..64).any(|_| client.get(b"key").unwrap().is_none() && client.asked()[0] == addresses[0]));
+    for _ in 0..16 {
+        assert_eq!((client.get_siblings(b"key").unwrap(), client.asked()[0]), (None, addresses[1]));
+        let (_, reply) = client.ask_any(Operation::GetPid).unwrap();
+        assert_eq!((reply.status, client.asked()[0]), (Status::NoSuchKey, addresses[1]));
+    }
+    std::net::UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], addresses[1]).unwrap();
+    script.end();
+}
+
+#[test]
+fn any_status_is_the_reply_to_ask_any() {
+    const STATUSES: [Status; 4] =
+        [Status::Success, Status::Overload, Status::UnknownCommand, Status::Other(0x33)];
+    for format in [Format::Raw, Format::Protobuf] {
+        let server = Server::open();
+        let address = server.address();
+        let mut client = client(&[address], once()).with_format(format);
+        let script = Script::play(move || {
+            for status in STATUSES {
+                let request = server.receive();
+                let pid = (status == Status::Success).then_some(7);
+                server.send(
+                    &request,
+                    &request.reply(|response| (response.status, response.pid) = (status, pid)),
+                );
+            }
+        });
+        for status in STATUSES {
+            let (asked, reply) = client.ask_any(Operation::GetPid).unwrap();
+            assert_eq!(
+                (asked, reply.status, reply.pid),
+                (address, status, (status == Status::Success).then_some(7))
+            );
+        }
+        script.end();
+    }
+}
+
 #[test]
 fn a_call_after_three_silent_attempts_has_a_new_socket() {
     let server = Server::open();

@@ -203,7 +203,7 @@ fn many_keys_go_to_their_holder_in_one_datagram() {
 
 #[test]
 fn a_write_leaves_an_unlisted_member_that_refuses_its_tag_or_client() {
-    // The long key makes an item command, which runs on the pipeline.
+    // The long key makes an item command.
     for (key_bytes, refuses_tag) in [(1, true), (1, false), (33, true), (33, false)] {
         let (foreign, listed) = (Server::open(), Server::open());
         let members = [foreign.address(), listed.address()];

@@ -1,11 +1,7 @@
 //! Keeps a client's servers in step with its [`ServerList`].
 
-use std::time::Instant;
-
 use super::Client;
 use crate::servers::ServerList;
-use crate::servers::list::AWAITED_POLL_INTERVAL;
-use crate::zero_hop::ZeroHop;
 
 impl Client {
     /// Creates a client like [`Self::new`] that follows the list's host names. After a timeout, and every 30 s, it resolves them
@@ -35,31 +31,12 @@ impl Client {
         }
     }
 
-    /// Resolves names that have expired during an idle period, before an exchange picks its servers.
-    pub(super) fn await_lookup(&mut self) {
-        let Some(list) = &mut self.sockets.list else { return };
-        list.refresh_if_old(Instant::now());
-        while list.is_awaited(Instant::now(), self.call_limit) {
-            std::thread::sleep(AWAITED_POLL_INTERVAL);
-            list.poll();
-        }
-        self.update_servers();
-    }
-
     /// Applies the result of a finished lookup.
     pub(crate) fn update_servers(&mut self) {
         let Some(list) = &mut self.sockets.list else { return };
         list.poll();
-        if list.addresses() == self.servers {
-            return;
+        if list.addresses() != self.servers {
+            (self.servers, self.pipeline) = (list.addresses().to_vec(), None);
         }
-        // If a listed address is gone, those in the placement may be too.
-        if self.servers.iter().any(|server| !list.addresses().contains(server)) {
-            self.zero_hop = self.zero_hop.take().map(|_| ZeroHop::default());
-        }
-        self.servers = list.addresses().to_vec();
-        self.learned.clear();
-        self.list_changes += 1;
-        self.pipeline = None;
     }
 }

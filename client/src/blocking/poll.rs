@@ -39,7 +39,7 @@ impl Client {
         let call = |&server| {
             let request =
                 Request { format: self.options.format, id: self.draw_plain_id(&operation), operation };
-            Call::of(vec![server], Exchange::new(&request, policy).completing_text())
+            Call::new(server, Exchange::new(&request, policy).completing_text())
         };
         let mut calls: Vec<Call> = servers.iter().map(call).collect();
         self.run(&mut calls);

@@ -63,11 +63,6 @@ impl Refusals {
         self.has_left |= !is_hello;
     }
 
-    /// The state for another retry schedule of the same request.
-    pub(crate) fn continued(self) -> Self {
-        Self { challenges: 0, ..self }
-    }
-
     /// Decides how to react to a refusal. `attempts` is the number of attempts that the retry schedule has started.
     pub(crate) fn react(&mut self, refused: Refused, is_write: bool, attempts: u32) -> Reaction {
         // A key is read-only on all nodes, so an unanswered copy was refused too.

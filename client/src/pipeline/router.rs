@@ -1,4 +1,4 @@
-//! Server selection for the pipeline: the placement, its background refresh, distances, and failure detection.
+//! Server selection for all clients: the placement, its background refresh, distances, and failure detection.
 //!
 //! A server that stays silent for a whole timeout, or refuses item commands as overloaded, becomes a suspect. It gets health probes instead of
 //! operations until it replies, so a dead or firewalled node costs one timeout.
@@ -18,6 +18,8 @@ use discovery::Discovery;
 
 /// The interval between health probes to a suspect.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The most unlisted members that get [turns](Router::turns) without holding the key.
+const UNLISTED_TURNS_MAX: usize = 3;
 
 /// A listed server or cluster member.
 #[derive(Debug)]
@@ -49,6 +51,8 @@ pub(crate) struct Router {
     pub(super) is_narrow: bool,
     /// Operations come one at a time, so reads can rotate through the replicas without splitting a batch.
     pub(super) is_single: bool,
+    /// The current call follows a fixed policy exactly, as a course client does.
+    pub(super) is_exact: bool,
     /// Fetch the placement from the start, trust its addresses, and use them for single calls too.
     pub(crate) is_zero_hop: bool,
     next_id: u64,
@@ -70,6 +74,7 @@ impl Router {
             discovery: Discovery::default(),
             is_narrow: false,
             is_single: false,
+            is_exact: false,
             is_zero_hop: false,
             next_id: seed,
             distances: Distances::default(),
@@ -254,11 +259,36 @@ impl Router {
             .collect()
     }
 
-    /// Adopts the caller's suspicion of a server that has never replied here.
-    pub(crate) fn seed_suspect(&mut self, now: Duration, address: SocketAddr) {
-        if let Some(server) = self.index(address).filter(|&server| self.servers[server].heard_at.is_none()) {
-            self.suspect(now, server);
+    /// The distinct servers in the order in which a request tries them: the replicas of the key with this hash, if any, the list
+    /// from position `spread`, and some other members. Near ones come first, and suspects last.
+    pub(super) fn turns(&self, hash: Option<u64>, kind: Kind, spread: usize) -> Vec<usize> {
+        let replicas = hash.map_or(&[][..], |hash| self.replicas(hash));
+        let mut servers = Vec::from_iter(replicas.iter().filter_map(|&member| self.member(member)));
+        let replica_count = servers.len();
+        let reads_replicas = kind.is_read() && 0 < replica_count;
+        if reads_replicas {
+            servers.rotate_left(spread % replica_count);
         }
+        let (tail, head) = self.listed.split_at(spread % self.listed.len());
+        servers.extend(head.iter().chain(tail));
+        let mut addresses = Vec::from_iter(servers.iter().map(|&server| self.address(server)));
+        let is_suspect = |server: usize| self.avoids_suspects() && !self.is_healthy(server);
+        let by_distance = if reads_replicas { &mut addresses[..replica_count] } else { &mut addresses };
+        self.distances.sort(by_distance, |address| is_suspect(self.indices[&address]));
+        let unlisted = self.unlisted().filter(|&server| !is_suspect(server)).take(UNLISTED_TURNS_MAX);
+        servers.clear();
+        for server in addresses.iter().map(|address| self.indices[address]).chain(unlisted) {
+            if !servers.contains(&server) {
+                servers.push(server);
+            }
+        }
+        servers.sort_by_key(|&server| is_suspect(server));
+        servers
+    }
+
+    /// A course client remembers no silence. But a dead server must not attract all calls by being the nearest or a replica.
+    fn avoids_suspects(&self) -> bool {
+        !self.is_exact || self.is_zero_hop || self.distances.differ()
     }
 
     fn route_among(&self, replicas: &[u16], spread: usize, retries: usize) -> usize {
@@ -331,7 +361,9 @@ impl Router {
             return Some(server);
         }
         let server = (0..self.servers.len()).find(|&server| {
-            self.servers[server].probe_at.is_some_and(|time| time <= now) && self.is_known(server)
+            self.servers[server].probe_at.is_some_and(|time| time <= now)
+                && self.is_known(server)
+                && self.avoids_suspects()
         })?;
         self.servers[server].probe_at = Some(now + PROBE_INTERVAL);
         self.probe(server, out);

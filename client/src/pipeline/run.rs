@@ -141,7 +141,12 @@ fn role_of(command: &Prepared<'_>) -> Role {
             Role::Set
         }
         Kind::Item { verb: Verb::Increment, shape: Shape::Number, .. } => Role::Increment,
-        Kind::Put | Kind::Get | Kind::Remove | Kind::Item { .. } | Kind::Scan { .. } => Role::Other,
+        Kind::Put
+        | Kind::Get
+        | Kind::Remove
+        | Kind::Item { .. }
+        | Kind::Scan { .. }
+        | Kind::Verbatim { .. } => Role::Other,
     }
 }
 

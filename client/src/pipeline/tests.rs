@@ -14,6 +14,7 @@ mod outnumbered;
 mod paths;
 mod sites;
 mod tcp_attempts;
+mod verbatim;
 mod world;
 
 use super::*;

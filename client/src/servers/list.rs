@@ -202,19 +202,23 @@ pub(crate) mod tests {
     fn an_idle_client_sends_nothing_to_an_expired_address() {
         use crate::{Client, RetryPolicy};
 
-        let avoids_old = |is_exchange: bool| {
+        let avoids_old = |is_verbatim: bool| {
             let sockets = [(); 2].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
             let [old, new] = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
             let mut list = moving(old, new);
             list.loaded_at -= RESOLVED_FOR;
             list.used_at = list.loaded_at;
             let mut client = Client::from_list(list).with_policy(RetryPolicy::once(Duration::from_millis(1)));
-            assert!(if is_exchange { client.get(b"key").is_err() } else { client.get_item(b"key").is_err() });
+            assert!(if is_verbatim {
+                client.get_siblings(b"key").is_err()
+            } else {
+                client.get_item(b"key").is_err()
+            });
             client.asked() == [new]
         };
-        for is_exchange in [false, true] {
+        for is_verbatim in [false, true] {
             // A busy host can delay the lookup beyond the wait.
-            assert!((0..20).any(|_| avoids_old(is_exchange)));
+            assert!((0..20).any(|_| avoids_old(is_verbatim)));
         }
     }
 

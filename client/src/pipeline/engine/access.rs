@@ -47,6 +47,7 @@ impl Engine {
             return false;
         };
         self.router.eject(now, server);
+        self.drop_turns(|turn| turn == server);
         self.reroute(server);
         if !self.options.failover {
             return false;

@@ -61,6 +61,11 @@ impl Engine {
         }
     }
 
+    /// Lets the operations that have been submitted wait, even if the breaker is open.
+    pub(super) fn pass_breaker(&mut self) {
+        self.breaker.rejects_from = self.breaker.rejects_from.map(|_| self.next_ticket());
+    }
+
     /// Records that an operation has failed without a reply.
     pub(super) fn on_unanswered(&mut self, ticket: Ticket) {
         let are_all_down = self.breaker.all_missed_at.is_some_and(|time| time <= self.tcp_attempts.now);

@@ -163,7 +163,8 @@ impl Engine {
 
     /// The ID under which a read is sent alone, so that its reply needs no IP fragments.
     pub(super) fn limited_id(&self, index: usize) -> Option<MessageId> {
-        Some(limited_read_id(self.single_limit()? as u16, self.read_number(index)?))
+        let limit = self.single_limit().filter(|_| !self.slots[index].kind.is_verbatim())?;
+        Some(limited_read_id(limit as u16, self.read_number(index)?))
     }
 
     fn read_number(&self, index: usize) -> Option<u64> {

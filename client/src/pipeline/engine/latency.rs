@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Engine, Slot};
+use super::{Engine, Kind, Slot};
 use crate::timing::{Pace, Rtt, RttFloor, answers_retry, stretch};
 use crate::wire::MessageId;
 
@@ -36,7 +36,7 @@ impl Engine {
         }
     }
 
-    /// Measures the RTT with the reply to an operation. A page of a scan takes longer, and does not count.
+    /// Measures the RTT with the reply to an operation. One without a key takes longer, and does not count.
     pub(super) fn record_rtt(&mut self, now: Duration, from: SocketAddr, index: usize, id: MessageId) {
         let Slot { kind, ref attempts, .. } = self.slots[index];
         let Some(started_at) = attempts.started_at else { return };
@@ -45,7 +45,7 @@ impl Engine {
         let first = self.router.address(server);
         let is_of_retry = answers_retry(took, now.saturating_sub(attempts.last_sent_at));
         self.router.distances.on_answer(now, first, took, !kind.is_read() && !is_of_retry, is_certain);
-        if kind.is_scan() {
+        if matches!(kind, Kind::Scan { .. } | Kind::Verbatim { has_key: false, .. }) {
             return;
         }
         if is_certain || (from == first && !is_of_retry) {
@@ -102,6 +102,11 @@ impl Engine {
         }
         let wait = stretch(wait, self.router.distances.wait_min(is_write), attempt, self.options.deadline);
         wait.max(self.measured_rtt(Some(server)) * 5 / 4)
+    }
+
+    /// The limit on each timeout that leaves time for failover before the deadline.
+    pub(in crate::pipeline) fn wait_max(&self) -> Duration {
+        self.pace.and_then(|pace| pace.wait_max).unwrap_or(Duration::MAX)
     }
 
     pub(super) fn update_policy(&mut self) {

@@ -1,7 +1,8 @@
 //! Varies retries after unanswered attempts: first small datagrams without GSO, then a new socket.
 //!
 //! A node relays a reply through NAT only if it sees the request twice from one port. So a request that leaves a server or socket
-//! after one attempt is sent there once more.
+//! after one attempt is sent there once more. Under a fixed policy, a verbatim request keeps its size, and the port by which a course
+//! server may recognize its retries.
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ impl Engine {
     /// Updates the time-dependent state: whether the path is narrow or lossy, and the breaker.
     #[inline]
     pub(in crate::pipeline) fn advance(&mut self, now: Duration) {
-        self.router.is_narrow = now < self.path.narrow_until;
+        self.router.is_narrow = now < self.path.narrow_until && !self.router.is_exact;
         self.tcp_attempts.now = now;
         if self.options.fail_fast {
             self.advance_breaker(now);
@@ -70,7 +71,9 @@ impl Engine {
     /// Returns whether the caller should send from a new socket from now on.
     #[inline]
     pub(in crate::pipeline) fn take_socket_change(&mut self, now: Duration) -> bool {
-        let is_due = SILENT_ATTEMPTS_MAX <= self.path.silent_attempts && self.path.second_copies.is_empty();
+        let is_due = SILENT_ATTEMPTS_MAX <= self.path.silent_attempts
+            && self.path.second_copies.is_empty()
+            && !self.is_schedule_running();
         if is_due {
             self.path.on_heard(now);
             self.path.socket = self.path.socket.wrapping_add(1);
@@ -83,13 +86,15 @@ impl Engine {
     /// batch always comes from the node that was asked.
     pub(super) fn plan_second_copy(&mut self, number: usize, index: usize) {
         let (Flight { server, batch_id, .. }, slot) = (&self.flights[number], &self.slots[index]);
-        let moves_on = slot.server != *server || SILENT_ATTEMPTS_MAX == self.path.silent_attempts;
-        if moves_on
-            && batch_id.is_none()
-            && !slot.attempts.is_retry_on_same_path
-            && !slot.attempts.is_long
-            && self.router.is_listed(*server)
-        {
+        let moves_on = if self.router.is_exact {
+            // The first run of the schedule ends like a course client's.
+            slot.server != *server
+                && slot.attempts.single_timeouts as usize != self.options.policy.waits.len()
+        } else {
+            (slot.server != *server || SILENT_ATTEMPTS_MAX == self.path.silent_attempts)
+                && self.router.is_listed(*server)
+        };
+        if moves_on && batch_id.is_none() && !slot.attempts.is_retry_on_same_path && !slot.attempts.is_long {
             self.path.second_copies.push((*server, slot.sequence));
         }
     }

@@ -13,6 +13,7 @@ impl Engine {
             return;
         }
         self.router.set_listed(now, servers);
+        self.drop_turns(|_| true);
         self.single_bytes_max = self.options.single_bytes_max(servers);
         (0..self.links.len()).for_each(|server| self.reroute(server));
         if !self.options.failover || !self.router.has_healthy_listed() {

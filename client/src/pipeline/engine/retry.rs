@@ -67,6 +67,7 @@ impl Engine {
         let Some(server) = self.router.index(to) else { return };
         self.note_silence();
         self.router.suspect(now, server);
+        self.drop_turns(|turn| turn == server);
         let Some(link) = self.links.get_mut(server) else { return };
         link.send_error = Some(duplicate_io(error));
         let is_final = !self.may_fail_over();
@@ -120,6 +121,10 @@ impl Engine {
             self.reroute(server);
         }
         for index in self.slots_in(number, u64::MAX) {
+            if self.repeats_for_text() {
+                self.requeue(index);
+                continue;
+            }
             let attempts = &mut self.slots[index].attempts;
             attempts.retries += 1;
             attempts.may_have_executed = true;
@@ -252,6 +257,10 @@ impl Engine {
         // Servers other than Violet may have cached the overload reply under the old ID.
         let needs_new_id = self.options.new_id_after_overload
             || match (self.batching, self.single_call) {
+                (_, Some(call)) if slot.kind.is_verbatim() => {
+                    !(call.keeps_id
+                        || (self.options.patient && !slot.kind.is_read() && attempts.may_have_executed))
+                }
                 (Batching::Supported, _) => false,
                 (_, Some(call)) => !call.keeps_id && (slot.kind.is_read() || !attempts.may_have_executed),
                 (Batching::Unknown(_), None) => slot.kind.is_read(),
@@ -259,11 +268,14 @@ impl Engine {
             };
         // Under a new ID, a counter could step twice, and a stream would not find its read.
         if needs_new_id
-            && (slot.kind.suits_course_server() || slot.kind.is_scan())
+            && (slot.kind.suits_course_server() || slot.kind.is_scan() || slot.kind.is_verbatim())
             && slot.tcp_attempt != TcpAttempt::Racing
             && let Some(renewed) = self.window.renew(slot.sequence)
         {
             (slot.sequence, slot.id) = renewed;
+            if let Some(verbatim) = &self.verbatim {
+                slot.id = verbatim.id_form.id(self.read_salt, slot.sequence, slot.id);
+            }
             wire::replace_id(self.options.format, &mut slot.datagram, slot.id);
             // Under the old ID, the overload reply could be a duplicate of one to an earlier attempt.
             if !slot.attempts.may_have_executed {

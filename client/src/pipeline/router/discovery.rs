@@ -69,11 +69,6 @@ impl Router {
         self.listed.iter().map(|&server| self.address(server)).collect()
     }
 
-    /// The live members outside the list.
-    pub(crate) fn unlisted_addresses(&self) -> Vec<SocketAddr> {
-        self.unlisted().map(|server| self.address(server)).collect()
-    }
-
     /// Stops using an unlisted address until a new table names it.
     pub(crate) fn eject(&mut self, now: Duration, server: usize) {
         self.members.iter_mut().for_each(|member| _ = member.take_if(|member| *member == server));

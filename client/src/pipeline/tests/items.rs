@@ -120,23 +120,17 @@ fn a_read_moves_up_and_ignores_replies_to_its_earlier_forms() {
 }
 
 #[test]
-fn the_engine_and_an_exchange_join_the_pieces_of_a_single_read() {
+fn the_pieces_of_a_single_read_are_joined() {
     let mut engine = engine();
     engine.submit(Command::Get(b"key")).unwrap();
     let [datagram] = sent(&mut engine);
     let request = wire::decode_request(&datagram, Accept::Auto).unwrap();
-    let mut exchange = crate::Exchange::new(&request, &RetryPolicy::default()).joining_pieces();
-    exchange.poll(NOW);
     let whole = batch_entry(0, &reply(&datagram, Status::Success, &[5; 9_000]));
     pieces::split(&whole, 1_000, pieces::Overflow::Cut, &mut Vec::new(), |part| {
         let piece = response(pieces::batch_id_of(request.id).unwrap(), Status::Success, part);
         engine.on_datagram(NOW, node(1), &piece);
-        exchange.on_datagram(NOW, &piece);
     });
     assert_eq!(engine.next_completion().unwrap().result.unwrap().into_value().unwrap().bytes, [5; 9_000]);
-    assert!(
-        matches!(exchange.outcome(), Some(crate::Outcome::Answered(reply)) if reply.value.as_ref().unwrap().ends_with(&[5; 9_000]))
-    );
 }
 
 #[test]
@@ -181,7 +175,7 @@ fn a_stream_can_fail_over_to_members_that_were_never_contacted() {
     let mut engine = Engine::new(&[member(1)], Options::default(), 1).unwrap();
     engine.enable_streams();
     engine.router.install(NOW, placement);
-    engine.router.seed_suspect(NOW, member(3));
+    engine.router.suspect(NOW, engine.router.index(member(3)).unwrap());
     engine.submit(Command::Set(entry(&key, &[1; 70_000]))).unwrap();
     assert_eq!(engine.next_stream_job().unwrap().servers, [1, 2, 4].map(member));
 }
