@@ -1547,7 +1547,7 @@ public final class Violet implements AutoCloseable {
         public static final int MALFORMED = 0x21;
         /** The stored item does not allow the command. */
         public static final int CONFLICT = 0x40;
-        /** The cluster does not take items yet. */
+        /** Reserved. No node sends it. */
         public static final int NOT_ACTIVATED = 0x41;
         /** The cluster does not allow scans. */
         public static final int SCAN_DISABLED = 0x42;
@@ -1559,14 +1559,7 @@ public final class Violet implements AutoCloseable {
             "invalid key", "invalid value",
         };
 
-        private static final String UNFOUNDED =
-            ". If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect";
-
         private Status() {}
-
-        static boolean lacksItems(int code) {
-            return code == UNKNOWN_COMMAND || code == NOT_ACTIVATED;
-        }
 
         static String name(int code) {
             if (code == MALFORMED) {
@@ -1575,11 +1568,9 @@ public final class Violet implements AutoCloseable {
             if (code == CONFLICT) {
                 return "conflict: the key has siblings, or a counter's value is not a number";
             }
-            if (code == NOT_ACTIVATED) {
-                return "the cluster takes no items yet; upgrade its nodes, or run `violet-client activate`" + UNFOUNDED;
-            }
             if (code == SCAN_DISABLED) {
-                return "scans are disabled; set scan=on" + UNFOUNDED;
+                return "scans are disabled; set scan=on."
+                    + " If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect";
             }
             if (code == SCAN_INCOMPLETE) {
                 return "the scan cannot be completed, because some keys may be on no reachable node";
@@ -3836,7 +3827,7 @@ public final class Violet implements AutoCloseable {
                 client.router.distances.startProbing();
             }
             Command command = request.command;
-            if (command.code == Protocol.ITEM && Status.lacksItems(reply.status)) {
+            if (command.code == Protocol.ITEM && reply.status == Status.UNKNOWN_COMMAND) {
                 client.hasItems = false;
                 client.itemsFromMs = progressAtMs + Transports.FEATURE_RETRY_INTERVAL_MS;
                 if (command.fallbackCode != 0) {

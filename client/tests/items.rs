@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::scripted::{Script, Server};
 use violet_client::exchange::RESEND_AGE_MAX;
-use violet_client::wire::item::{CONFLICT, Command, Expiry, NOT_ACTIVATED, Verb};
+use violet_client::wire::item::{CONFLICT, Command, Expiry, Verb};
 use violet_client::wire::scan;
 use violet_client::wire::session::SessionId;
 use violet_client::{Client, Exchange, Format, ItemError, MessageId, RetryPolicy, Status, Step, Value};
@@ -102,7 +102,6 @@ fn a_status_is_read_by_its_verb() {
     check_status(Status::UnknownCommand, |it| it.scan(b"").last().unwrap(), "Err(ScanUnsupported");
     check_status(scan::DISABLED, |it| it.scan(b"").last().unwrap(), "Err(ScanDisabled)");
     check_status(scan::INCOMPLETE, |it| it.scan(b"").last().unwrap(), "Err(ScanIncomplete)");
-    check_status(NOT_ACTIVATED, |it| it.get_item(b"k"), "Err(NotActivated)");
     check_status(Status::UnknownCommand, |it| it.get_item(b"k"), "Err(Unsupported");
 }
 

@@ -35,7 +35,7 @@ pub enum ItemError {
     TooLarge,
     /// The counter has changed, but the cluster no longer knows the result. Repeating the call would count twice.
     NumberLost,
-    /// The cluster does not take items yet.
+    /// No call returns this.
     NotActivated,
     /// This server does not know item commands.
     Unsupported(SocketAddr),
@@ -167,12 +167,7 @@ impl fmt::Display for ItemError {
             Self::NumberLost => f.write_str(
                 "the counter was changed, but the result was lost; read the key instead of retrying",
             ),
-            Self::NotActivated => {
-                write!(
-                    f,
-                    "{NEEDS} items, which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate'. {UNFOUNDED}"
-                )
-            }
+            Self::NotActivated => f.write_str("the cluster takes no items"),
             Self::Unsupported(server) => write!(f, "{NEEDS} items, which {server} does not support"),
             Self::Request(error) => error.fmt(f),
             Self::ValueLimit { bytes, bytes_max } => {

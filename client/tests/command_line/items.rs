@@ -9,7 +9,7 @@ use expect_test::expect;
 use violet_client::members::import::STATUS;
 use violet_client::members::operations::ACTIVATE;
 use violet_client::wire::batch::pieces::batch_id_of;
-use violet_client::wire::item::{CONFLICT, NOT_ACTIVATED, key_of};
+use violet_client::wire::item::{CONFLICT, key_of};
 use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::wire::scan::Query;
 use violet_client::wire::{Operation, Status};
@@ -98,7 +98,7 @@ fn plain_requests_are_used_for_short_puts_and_for_servers_without_items() {
         transcript("get-many k", b"", &[Status::Success]),
         transcript("remove-many k", b"", &[Status::Success]),
         transcript("get k --policy 2016", b"", &[Status::UnknownCommand, Status::Success]),
-        transcript("remove k", b"", &[NOT_ACTIVATED, Status::Success]),
+        transcript("remove k", b"", &[Status::UnknownCommand, Status::Success]),
         transcript("set-many --ttl 5", lines.as_bytes(), &[Status::Success; 3]),
         transcript("put-many", lines.as_bytes(), &[Status::Success; 3]),
     ];
@@ -117,13 +117,12 @@ fn plain_requests_are_used_for_short_puts_and_for_servers_without_items() {
 
 #[test]
 fn failed_conditions_and_bad_input_have_their_exit_codes() {
-    let cases: [(&str, &[Status]); 15] = [
+    let cases: [(&str, &[Status]); 14] = [
         ("add k v", &[CONFLICT]),
         ("cas k v --token 5 --json", &[CONFLICT]),
         ("incr k", &[CONFLICT]),
         ("replace k v", &[Status::NoSuchKey]),
         ("get LONG", &[Status::NoSuchKey]),
-        ("ttl k", &[NOT_ACTIVATED]),
         ("get LONG", &[Status::UnknownCommand]),
         ("put k v --ttl 0", &[]),
         ("put k v --ttl -5s", &[]),
@@ -140,7 +139,6 @@ fn failed_conditions_and_bad_input_have_their_exit_codes() {
         incr k => Increment Never 0 1 None; out: "" err: "violet-client: the value is not an unsigned 64-bit decimal number, or the key has siblings\n" exit: 5
         replace k v => Replace Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
         get LONG => Get Never 0 0 None; out: "" err: "violet-client: no such key\n" exit: 1
-        ttl k => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need items, which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate'. If the cluster is new, too few of its seeds have started: start a majority, or set bootstrap-expect\n" exit: 4
         get LONG => Get Never 0 0 None; out: "" err: "violet-client: TTLs, conditional writes, counters, long keys and large values need items, which SERVER does not support\n" exit: 4
         put k v --ttl 0 => out: "" err: "violet-client: invalid value '0' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2
         put k v --ttl -5s => out: "" err: "violet-client: invalid value '-5s' for '--ttl <TTL>': expected whole seconds or a time such as 500ms, 15m, 2h or 7d, from 1ms to 3650d (see --help)\n" exit: 2

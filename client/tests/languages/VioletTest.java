@@ -1000,7 +1000,7 @@ final class VioletTest {
     private static void fallbacks() throws Exception {
         AtomicInteger status = new AtomicInteger();
         try (Server server = refusingItems(status); Violet violet = new Violet(server.address(), PATIENT)) {
-            for (int code : new int[] {0, 5, 0, 0x41, 0}) {
+            for (int code : new int[] {0, 5, 0}) {
                 status.set(code);
                 server.received.clear();
                 readAndRemove(violet);
@@ -1013,7 +1013,7 @@ final class VioletTest {
     }
 
     private static void noFallbacks() throws Exception {
-        for (int code : new int[] {4, 5, 6, 0x21}) {
+        for (int code : new int[] {4, 5, 6, 0x21, 0x41}) {
             try (Server server = refusingItems(new AtomicInteger(code));
                     Violet violet = new Violet(server.address(), PATIENT)) {
                 String key = "k".repeat(code == 5 ? 33 : 32);
@@ -1060,7 +1060,7 @@ final class VioletTest {
             says(fails(Violet.VioletException.class, () -> violet.getItem("key")), "malformed reply");
             says(fails(Violet.VioletException.class, () -> violet.getSiblings("key")), "malformed reply");
         }
-        Map<Integer, String> causes = Map.of(0x40, "not a number", 0x41, "violet-client activate", 5, "unknown");
+        Map<Integer, String> causes = Map.of(0x40, "not a number", 5, "unknown");
         for (Map.Entry<Integer, String> cause : causes.entrySet()) {
             try (Server server = new Server(request -> List.of(reply(request, cause.getKey(), null, null)));
                     Violet violet = new Violet(server.address(), PATIENT)) {
@@ -1786,7 +1786,7 @@ final class VioletTest {
             try (Socket stream = greet(server, 0, 1 << 20)) {
                 ByteBuffer request = nextRequest(stream);
                 isLossy.set(false);
-                respond(stream, request, 0x41);
+                respond(stream, request, 5);
                 equal(text(value.get()).get(), "plain");
             }
         }

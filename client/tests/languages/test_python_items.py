@@ -47,7 +47,7 @@ class Case(unittest.TestCase):
 
 class Fallback(Case):
     def test_a_server_without_items_gets_plain_commands_only_while_it_says_so(self) -> None:
-        for script in (course_server(), refusing_items(violet.NOT_ACTIVATED)):
+        for script in (course_server(), refusing_items(5)):
             network, client = Network(self, {1: script}), violet.Client(ONE)
             self.check_calls(client)
             commands = [command for _, command, _ in requests_of(network)]
@@ -57,14 +57,14 @@ class Fallback(Case):
             self.assertEqual({command for _, command, _ in requests_of(network)}, {ITEM})
 
     def test_the_other_servers_still_get_item_commands(self) -> None:
-        network = Network(self, {1: refusing_items(violet.NOT_ACTIVATED), 2: succeed, 3: succeed})
+        network = Network(self, {1: refusing_items(5), 2: succeed, 3: succeed})
         client = violet.Client(THREE)
         for _ in range(10):
             self.check_calls(client)
         self.assertEqual({port for port, command, _ in requests_of(network) if command != ITEM}, {1})
 
     def test_no_other_failure_and_no_long_key_falls_back(self) -> None:
-        cases = [(refusing_items(code), "k") for code in (3, 4, 6, 0x21)]
+        cases = [(refusing_items(code), "k") for code in (3, 4, 6, 0x21, violet.NOT_ACTIVATED)]
         for script, key in [*cases, (lambda _: [], "k"), (course_server(), "k" * 33)]:
             network, client = Network(self, {1: script}), violet.Client(ONE)
             for call, argument in [(client.get, key), (client.remove, key), (client.get_many, [key, key])]:

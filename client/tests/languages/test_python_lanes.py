@@ -126,7 +126,7 @@ class Fallbacks(Warm):
             self.assertEqual(client.get_many(KEYS), [b"v"] * 100)
 
     def test_reads_return_to_datagrams(self) -> None:
-        for script in (lambda _: None, lambda frame: response(frame, violet.NOT_ACTIVATED)):
+        for script in (lambda _: None, lambda frame: response(frame, 5)):
             client = self.warm(node := StreamNode(self, script))
             node.hello = None
             self.assertEqual(client.get_many([*KEYS, "short"]), [b"v"] * 101)

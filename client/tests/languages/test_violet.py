@@ -519,7 +519,7 @@ class Scripted(unittest.TestCase):
             self.assertRaisesRegex(violet.NumberLost, "applied the change", client.increment, "key")
             for call in (client.get_item, client.get_siblings):
                 self.assertRaisesRegex(violet.VioletError, "malformed reply", call, "key")
-            for status, cause in [(0x40, "not a number"), (0x41, "violet-client activate"), (5, "unknown command")]:
+            for status, cause in [(0x40, "not a number"), (5, "unknown command")]:
                 server.script = lambda request: [reply(request, status)]
                 self.assertRaisesRegex(violet.Refused, cause, client.increment, "key")
 

@@ -15,8 +15,10 @@ ITEM_VALUE_BYTES_MAX = 59_000
 # The limit on a stream. Those above apply to plain commands, and to item commands in a datagram.
 LARGE_VALUE_BYTES_MAX = 1 << 20
 
-# The values of `Refused.status` that only item commands cause.
-CONFLICT, NOT_ACTIVATED = 0x40, 0x41
+# The value of `Refused.status` that only item commands cause.
+CONFLICT = 0x40
+# Reserved. No node sends it.
+NOT_ACTIVATED = 0x41
 # Those that only a scan causes.
 SCAN_DISABLED, SCAN_INCOMPLETE = 0x42, 0x43
 
@@ -302,7 +304,6 @@ _UNFOUNDED = ". If the cluster is new, too few of its seeds have started: start 
 _EXPLANATIONS = {
     **_REFUSALS,
     CONFLICT: "conflict: the key has siblings or no room for more, or a counter's value is not a number",
-    NOT_ACTIVATED: "the cluster takes no items yet; upgrade its nodes, or run `violet-client activate`" + _UNFOUNDED,
     SCAN_DISABLED: "scans are not allowed; set scan=on on the nodes" + _UNFOUNDED,
     SCAN_INCOMPLETE: "the scan cannot be completed, because some keys may be on no reachable node",
 }

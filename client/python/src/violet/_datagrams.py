@@ -13,7 +13,6 @@ from typing import Any, Deque, Dict, List, Mapping, Optional, Set, TYPE_CHECKING
 from ._channel import _Channel, _poll_interval
 from ._constants import (
     ITEM_VALUE_BYTES_MAX,
-    NOT_ACTIVATED,
     VALUE_BYTES_MAX,
     _ATTEMPT_SHARE,
     _BATCH_ATTEMPTS_MAX,
@@ -749,7 +748,7 @@ class _Call:
                 self.client._has_items = True
         elif reply.status == Status.INVALID_VALUE and not request.is_write and request.command == _ITEM:
             return self.escalate(request)
-        elif reply.status in (Status.UNKNOWN_COMMAND, NOT_ACTIVATED) and request.command == _ITEM:
+        elif reply.status == Status.UNKNOWN_COMMAND and request.command == _ITEM:
             self.client._has_items = False
             if request.fallback:
                 return self.repeat_as_plain(request)

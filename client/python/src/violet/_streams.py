@@ -34,7 +34,6 @@ from ._constants import (
     ITEM_KEY_BYTES_MAX,
     ITEM_VALUE_BYTES_MAX,
     LARGE_VALUE_BYTES_MAX,
-    NOT_ACTIVATED,
     _ABANDONED_AGE_MAX,
     _ABANDONED_REPLIES_MAX,
     _BULK_READS,
@@ -1485,8 +1484,6 @@ class _Streams(_StreamUser):
             self.client._suspect(stream.server, now)
         if reply.status not in _FINAL and self.is_optional(request):
             # Datagrams have the fallbacks for a read, such as a plain GET where there are no items.
-            if reply.status == NOT_ACTIVATED:
-                self.client._link.avoid_streams(now, "the cluster takes no items yet")
             request.prefers_stream = False
             self.give_back(request)
         elif reply.status == _TOO_LATE:

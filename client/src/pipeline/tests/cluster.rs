@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::scramble;
 use crate::wire::batch::request_pieces::{self, Piece};
 use crate::wire::cluster::{ClusterTag, TAG_OFFSET};
-use crate::wire::item::{self, NOT_ACTIVATED, Verb};
+use crate::wire::item::{self, Verb};
 use crate::wire::placement::{TableMember, TableShape, encode_page};
 use crate::wire::session::SessionId;
 use crate::wire::{self, Accept, Key, MessageId, Operation, Request, Response, Status, Value, batch};
@@ -37,8 +37,8 @@ pub(crate) struct Cluster {
     /// The nodes that refuse item commands as overloaded, and how often they have done so.
     pub(crate) outnumbered: Vec<SocketAddr>,
     pub(crate) refusals: usize,
-    /// The nodes that answer item commands with "not activated".
-    pub(crate) unactivated: Vec<SocketAddr>,
+    /// The nodes that answer item commands with "unknown command".
+    pub(crate) without_items: Vec<SocketAddr>,
     /// The nodes at which a plain GET or REMOVE arrived.
     pub(crate) asked_plainly: BTreeSet<SocketAddr>,
     pub(crate) ignored_key: Option<Key>,
@@ -207,8 +207,8 @@ impl Cluster {
             Status::Overload
         } else if is_item && matches!(self.dialect, Dialect::Course(_)) {
             *self.refused.entry(request.id).or_insert(Status::UnknownCommand)
-        } else if is_item && self.unactivated.contains(&node) {
-            NOT_ACTIVATED
+        } else if is_item && self.without_items.contains(&node) {
+            Status::UnknownCommand
         } else {
             *self.refused.get(&request.id)?
         };

@@ -37,8 +37,7 @@ fn only_a_short_key_falls_back_and_only_from_a_server_without_items() {
             assert_eq!(command_of(&first), item::COMMAND);
             // The duplicate must not pass for the reply to the plain command.
             (0..2).for_each(|_| engine.on_datagram(NOW, node(1), &reply(&first, status, b"")));
-            let Some(plain) = plain.filter(|_| matches!(status, Status::UnknownCommand | NOT_ACTIVATED))
-            else {
+            let Some(plain) = plain.filter(|_| status == Status::UnknownCommand) else {
                 assert!(results(&mut engine).starts_with("[Err("), "{command:?} {status:?}");
                 continue;
             };
@@ -54,10 +53,10 @@ fn only_a_short_key_falls_back_and_only_from_a_server_without_items() {
 fn a_node_without_items_changes_neither_the_calls_to_others_nor_later_ones() {
     for format in [Format::Raw, Format::Protobuf] {
         let mut world = World::new(3, Options { format, ..Options::default() });
-        world.cluster.unactivated.push(node(1));
+        world.cluster.without_items.push(node(1));
         assert!(world.run(1_000, 300, 100) < FIRST_TIMEOUT);
         assert_eq!(std::mem::take(&mut world.cluster.asked_plainly), [node(1)].into());
-        world.cluster.unactivated.clear();
+        world.cluster.without_items.clear();
         world.run(300, 300, 100);
         assert_eq!(world.cluster.asked_plainly, BTreeSet::new());
     }

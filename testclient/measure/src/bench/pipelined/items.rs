@@ -55,7 +55,7 @@ impl ItemCodec {
             return Answer::Wrong;
         };
         let is_right = match (response.status, kind) {
-            (Status::Overload | item::NOT_ACTIVATED, _) => return Answer::Refused,
+            (Status::Overload, _) => return Answer::Refused,
             (Status::Success, Kind::Put) => change != Change::FailedAdd,
             (item::CONFLICT, Kind::Put) => change == Change::FailedAdd,
             (Status::Success, Kind::Get) => {
@@ -127,7 +127,7 @@ mod tests {
             (7, Status::NoSuchKey, 0, Answer::Wrong),
             (7 | ABSENT, Status::NoSuchKey, 0, Answer::Right),
             (7 | ABSENT, Status::Success, 5, Answer::Wrong),
-            (7, item::NOT_ACTIVATED, 0, Answer::Refused),
+            (7, Status::Overload, 0, Answer::Refused),
         ] {
             let (mut reply, mut datagram) = (Vec::new(), Vec::new());
             Reply { token: 1, ttl_ms, value: Value { bytes: &stored, version: 0 } }.encode(&mut reply);

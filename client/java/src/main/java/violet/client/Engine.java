@@ -466,7 +466,7 @@ final class Engine {
             client.router.distances.startProbing();
         }
         Command command = request.command;
-        if (command.code == Protocol.ITEM && Status.lacksItems(reply.status)) {
+        if (command.code == Protocol.ITEM && reply.status == Status.UNKNOWN_COMMAND) {
             client.hasItems = false;
             client.itemsFromMs = progressAtMs + Transports.FEATURE_RETRY_INTERVAL_MS;
             if (command.fallbackCode != 0) {
