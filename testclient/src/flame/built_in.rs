@@ -17,14 +17,9 @@ use super::stacks::Stacks;
 /// Beyond the profile's own time, a node may take this long to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A node's profile, as its admin server returned it.
+/// A node's profile, as its admin server returned it: stacks of unresolved addresses.
 #[derive(Debug)]
-pub enum Answer {
-    /// Stacks of unresolved addresses.
-    Raw(String),
-    /// Folded stacks, from a release without raw profiles.
-    Folded(String),
-}
+pub struct Answer(String);
 
 /// Profiles all nodes at once, with system calls.
 ///
@@ -39,28 +34,24 @@ pub fn record(admins: &[SocketAddr], seconds: u64, hz: u32) -> Result<Vec<Answer
 }
 
 fn fetch(admin: SocketAddr, seconds: u64, hz: u32) -> Result<Answer> {
-    let get = |format: &str| -> std::io::Result<String> {
+    let get = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(admin)?;
         stream.set_read_timeout(Some(Duration::from_secs(seconds) + ANSWER_TIME_MAX))?;
         write!(
             stream,
-            "GET /profile?seconds={seconds}&hz={hz}&format={format}&system=on HTTP/1.1\r\nHost: {admin}\r\n\
+            "GET /profile?seconds={seconds}&hz={hz}&format=raw&system=on HTTP/1.1\r\nHost: {admin}\r\n\
              Connection: close\r\n\r\n"
         )?;
         let mut response = Vec::new();
         stream.read_to_end(&mut response)?;
         Ok(String::from_utf8_lossy(&response).into_owned())
     };
-    let mut response = get("raw").context(admin)?;
-    let is_raw = !response.starts_with("HTTP/1.1 400 ");
-    if !is_raw {
-        response = get("folded").context(admin)?;
-    }
+    let response = get().context(admin)?;
     let (head, body) = response
         .split_once("\r\n\r\n")
         .with_context(|| format!("{admin}: invalid HTTP response from the admin port"))?;
     ensure!(head.starts_with("HTTP/1.1 200 "), "{admin}: {}", body.trim());
-    Ok(if is_raw { Answer::Raw(body.to_owned()) } else { Answer::Folded(body.to_owned()) })
+    Ok(Answer(body.to_owned()))
 }
 
 impl Answer {
@@ -70,12 +61,8 @@ impl Answer {
     /// # Errors
     /// The addresses cannot be resolved, or the profile is malformed.
     pub fn stacks(&self, binary: &Path, directory: &Path) -> Result<Stacks> {
-        let raw = match self {
-            Self::Raw(raw) => raw,
-            Self::Folded(folded) => return shortened(folded),
-        };
         let [input, output] = ["node.raw", "node.folded"].map(|name| directory.join(name));
-        std::fs::write(&input, raw).with_context(|| format!("cannot write {}", input.display()))?;
+        std::fs::write(&input, &self.0).with_context(|| format!("cannot write {}", input.display()))?;
         let mut command = Command::new(binary);
         command.args(["profile", "--format=folded", "--input"]).arg(&input).arg("--output").arg(&output);
         let done = command.output().with_context(|| format!("cannot run {}", binary.display()))?;
@@ -95,7 +82,7 @@ pub fn shortened(folded: &str) -> Result<Stacks> {
             parts.with_context(|| format!("invalid line in a node's profile: '{line}'"))?;
         let mut frames = stack.split(';');
         let thread = frames.next().unwrap_or_default().to_owned();
-        let below = frames.filter(|frame| !is_profilers_own(frame)).filter_map(shorten_pprof);
+        let below = frames.filter_map(shorten_pprof);
         stacks.add(std::iter::once(thread).chain(below), samples);
     }
     Ok(stacks)
@@ -105,11 +92,6 @@ pub fn shortened(folded: &str) -> Result<Stacks> {
 fn shorten_pprof(name: &str) -> Option<String> {
     let is_library = name.starts_with("__") && !name.contains("::") && !name.starts_with("__rust");
     if is_library { names::shorten_library(name, "libc") } else { names::shorten(name) }
-}
-
-/// Earlier releases put the signal handler's frames on top of every stack.
-fn is_profilers_own(frame: &str) -> bool {
-    frame.starts_with("pprof::") || frame.starts_with("backtrace::") || frame.starts_with("__restore_rt")
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use clap::Args;
 
-use super::episodes::{Datagrams, Episode, Load, SINGLE, Side};
+use super::episodes::{Datagrams, Episode, SINGLE, Side};
 use super::groups::{self, Forbidden};
 use super::stacks::Stacks;
 use super::take::{HowArguments, Recorder};
@@ -40,15 +40,15 @@ const PLANTED: Side = Side { config: "planted", settings: &[("replication-socket
 
 /// The check's workload: a small cluster that exercises replies, replication and forwarding.
 const RUN: Episode = Episode {
+    number: 0,
     name: "check",
     title: "",
     before: PLANTED,
     after: USUAL,
-    before_commit: None,
     common: &[],
     nodes: 4,
     rate: 2_000,
-    load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+    load: Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE },
     look_at: "",
     throughput: None,
     original: None,

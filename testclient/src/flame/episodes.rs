@@ -1,7 +1,7 @@
 //! The episodes: pairs of settings whose difference a flame graph shows, one row each.
 //!
 //! The first three reproduce the tuning steps of the 2015 system as settings, and the fourth shows the lock behind its
-//! first step. The others are Violet's own tuning steps, undone by a setting or by an earlier commit. Both sides of an
+//! first step. The others are Violet's own tuning steps, each undone by a setting. Both sides of an
 //! episode get the same nodes, requests and offered rate. The slower side must sustain that rate, because graphs of
 //! different amounts of work cannot be compared.
 
@@ -10,9 +10,6 @@ use violet_client::Format;
 use violet_measure::load::IdKind;
 use violet_measure::load::steady::Entry;
 use violet_results::cell::{Asked, Cell};
-
-#[cfg(target_os = "linux")]
-use crate::servers::client_loads::{ClientLoad, Interface};
 
 /// The size of the values of [`Datagrams`] and [`Throughput`].
 pub const VALUE_BYTES: usize = 100;
@@ -32,6 +29,8 @@ pub struct Side {
 /// An experiment that profiles the same load before and after one change.
 #[derive(Clone, Copy, Debug)]
 pub struct Episode {
+    /// The episode's number. It never changes, because recordings and links use it.
+    pub number: usize,
     /// The episode's name. Its folders are called `NUMBER-NAME-…`.
     pub name: &'static str,
     /// What is changed, in a few words.
@@ -40,8 +39,6 @@ pub struct Episode {
     pub before: Side,
     /// The configuration with the change.
     pub after: Side,
-    /// The commit that `before` runs, if no setting undoes the change.
-    pub before_commit: Option<&'static str>,
     /// The node settings that both sides share.
     pub common: Settings,
     /// Nodes of the cluster.
@@ -49,7 +46,7 @@ pub struct Episode {
     /// The offered requests per second.
     pub rate: u32,
     /// What the generator sends.
-    pub load: Load,
+    pub load: Datagrams,
     /// What to look for in the graphs.
     pub look_at: &'static str,
     /// A closed-loop load that is measured besides the profiles.
@@ -81,18 +78,7 @@ pub struct Original {
 impl Episode {
     /// The request IDs of one side.
     pub fn ids(&self, side: Side) -> IdKind {
-        match self.load {
-            Load::Datagrams(Datagrams { traffic, .. }) => {
-                traffic.ids[usize::from(side.config == self.after.config)]
-            }
-            #[cfg(target_os = "linux")]
-            Load::Pipelines(_) => IdKind::Session,
-        }
-    }
-
-    /// The commit of a side that needs another binary.
-    pub fn commit(&self, side: Side) -> Option<&'static str> {
-        self.before_commit.filter(|_| side.config == self.before.config)
+        self.load.traffic.ids[usize::from(side.config == self.after.config)]
     }
 
     /// The settings of one side, as `NAME=VALUE`. Those in `overrides` replace the episode's own.
@@ -101,16 +87,6 @@ impl Episode {
         let own = self.common.iter().chain(side.settings).filter(|(name, _)| !is_overridden(*name));
         own.map(|(name, value)| format!("{name}={value}")).chain(overrides.iter().cloned()).collect()
     }
-}
-
-/// The generator of an episode.
-#[derive(Clone, Copy, Debug)]
-pub enum Load {
-    /// GETs and PUTs of plain keys.
-    Datagrams(Datagrams),
-    /// The load of a benchmark row.
-    #[cfg(target_os = "linux")]
-    Pipelines(ClientLoad),
 }
 
 /// A load of GETs and PUTs.
@@ -178,33 +154,23 @@ const ONE_WORKER: Settings = &[("workers", "1")];
 /// All requests go through the job channel.
 const BY_WORKERS: Settings = &[("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[1]];
 
-/// A commit in which only plain keys travel in batches, and eviction samples records under one lock.
-#[cfg(target_os = "linux")]
-const PLAIN_BATCHES_ONLY: &str = "6b95f683";
-
-/// Release 0.2.0: the last that assumes that all pairs of members talk often, and has neither bundles nor local misses.
-const RELEASE_0_2: &str = "7f48d710";
-
-/// Release 0.3.0: the last that has rare branches inside its request path, and allocates each waiting memcached reply.
-const RELEASE_0_3: &str = "f78e63c2";
-
 /// A configuration without settings, to tune from.
 pub const DEFAULTS: Side = Side { config: "defaults", settings: &[] };
 /// The episode whose cluster and load [`DEFAULTS`] uses.
 const DEFAULTS_EPISODE: &str = "fan-out";
 
-/// All episodes; `EPISODE=1` is the first.
+/// All episodes, in the order of their numbers.
 pub const EPISODES: &[Episode] = &[
     Episode {
+        number: 1,
         name: "reply-sockets",
         title: "A reply socket per worker instead of the shared receive socket",
         before: Side { config: "reply-shared", settings: &[("reply-sockets", "shared")] },
         after: Side { config: "reply-per-worker", settings: &[("reply-sockets", "per-worker")] },
-        before_commit: None,
         common: AS_IN_2015,
         nodes: 2,
         rate: 5_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE },
         look_at: "Four workers answer clients. If they share one socket, they may have to wait for each other to \
             send. That wait would show as lock frames in the v-worker tower, above Sender::flush.",
         throughput: Some(Throughput { common: BASE_OF_2015, ..S16 }),
@@ -215,6 +181,7 @@ pub const EPISODES: &[Episode] = &[
         }),
     },
     Episode {
+        number: 2,
         name: "replication-sockets",
         title: "Long-lived replication sockets instead of one per request",
         before: Side {
@@ -222,11 +189,10 @@ pub const EPISODES: &[Episode] = &[
             settings: &[("replication-sockets", "per-request")],
         },
         after: Side { config: "replication-per-worker", settings: &[("replication-sockets", "per-worker")] },
-        before_commit: None,
         common: AS_IN_2015,
         nodes: 2,
         rate: 5_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE },
         look_at: "Before the change, a node opens, binds and closes a socket for every message to a replica. Look \
             for the blue frames around SingleUse::open in the first graph. The sending itself only moves from \
             sendto to sendmmsg, which is therefore red.",
@@ -237,15 +203,15 @@ pub const EPISODES: &[Episode] = &[
         }),
     },
     Episode {
+        number: 3,
         name: "forwarding-sockets",
         title: "Forwarding and replication share one socket instead of having their own",
         before: Side { config: "forwarding-own", settings: &[("forwarding-sockets", "own")] },
         after: Side { config: "forwarding-shared-all", settings: &[("forwarding-sockets", "shared-all")] },
-        before_commit: None,
         common: AS_IN_2015_TWO_COPIES,
         nodes: 3,
         rate: 4_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE },
         look_at: "A node that does not hold a key forwards the request. After the change, it does so through the \
             socket that also carries replication. Compare the sendmmsg towers: both sides make the same calls.",
         throughput: Some(S16),
@@ -256,45 +222,45 @@ pub const EPISODES: &[Episode] = &[
         }),
     },
     Episode {
+        number: 4,
         name: "reply-lock",
         title: "A reply socket per worker instead of one behind a lock",
         before: Side { config: "reply-locked", settings: &[("reply-sockets", "locked")] },
         after: Side { config: "reply-per-worker", settings: &[("reply-sockets", "per-worker")] },
-        before_commit: None,
         common: AS_IN_2015,
         nodes: 2,
         rate: 5_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE },
         look_at: "Look at the lock's slow path and its futex calls, which emulate Go's per-descriptor lock in \
             the 2015 system. Contention grows with the core count, not the request rate.",
         throughput: None,
         original: None,
     },
     Episode {
+        number: 5,
         name: "batches",
         title: "Jobs of up to 32 datagrams instead of one each",
         before: Side { config: "batch-1", settings: &[("batch-datagrams", "1")] },
         after: Side { config: "batch-32", settings: &[("batch-datagrams", "32")] },
-        before_commit: None,
         common: BY_WORKERS,
         nodes: 1,
         rate: 10_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE },
         look_at: "Look at the channel, its wake-ups, and the receive and send calls. Each is now paid once per \
             batch instead of once per request.",
         throughput: None,
         original: None,
     },
     Episode {
+        number: 6,
         name: "inline-batch",
         title: "The listener processes small batches inline instead of waking a worker",
         before: Side { config: "inline-0", settings: &[("inline-batch", "0")] },
         after: Side { config: "inline-16", settings: &[("inline-batch", "16")] },
-        before_commit: None,
         common: &LONG_QUEUE,
         nodes: 5,
         rate: 6_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE },
         look_at: "Waking a worker costs more than the one or two requests that it then handles. After the change, \
             the v-worker tower is gone. Its useful work moves to v-listener, which is therefore red, and its \
             sleeping and waking disappear.",
@@ -302,15 +268,15 @@ pub const EPISODES: &[Episode] = &[
         original: None,
     },
     Episode {
+        number: 7,
         name: "send-segments",
         title: "Replies to one client are sent together with UDP segmentation offload (GSO)",
         before: Side { config: "segments-off", settings: &[("send-segments", "off")] },
         after: Side { config: "segments-on", settings: &[("send-segments", "on")] },
-        before_commit: None,
         common: &[],
         nodes: 1,
         rate: 20_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 1, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::First, sockets: 1, traffic: SINGLE },
         look_at: "With GSO, replies of one size to one client share a pass through the network stack, above \
             sendmmsg. That needs several replies at once. A node that keeps up with evenly spaced requests \
             rarely has more than one.",
@@ -318,92 +284,92 @@ pub const EPISODES: &[Episode] = &[
         original: None,
     },
     Episode {
+        number: 8,
         name: "fan-out",
         title: "Under load, a read queries the best replica instead of all replicas",
         before: Side { config: "fan-out-all", settings: &[("fan-out", "all")] },
         after: Side { config: "fan-out-adaptive", settings: &[("fan-out", "adaptive")] },
-        before_commit: None,
         common: &[],
         nodes: 5,
         rate: 8_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE },
         look_at: "Look at a replica's work for a remote read: receive, authenticate, look up the key, reply. \
             It runs once instead of three times.",
         throughput: None,
         original: None,
     },
     Episode {
+        number: 9,
         name: "workers",
         title: "One worker instead of four, on two cores",
         before: Side { config: "workers-4", settings: &[("workers", "4")] },
         after: Side { config: "workers-1", settings: &[("workers", "1")] },
-        before_commit: None,
         common: BY_WORKERS,
         nodes: 1,
         rate: 10_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::First, sockets: 16, traffic: SINGLE },
         look_at: "Four worker stacks become one. The saving is in wake-ups and scheduling; request processing is unchanged.",
         throughput: None,
         original: None,
     },
     Episode {
+        number: 10,
         name: "reply-mode",
         title: "The replica replies directly to the client instead of through the forwarding node",
         before: Side { config: "reply-proxy", settings: &[("reply-mode", "proxy")] },
         after: Side { config: "reply-direct", settings: &[("reply-mode", "direct")] },
-        before_commit: None,
         common: &[],
         nodes: 5,
         rate: 8_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE },
         look_at: "Each forwarded request needs one peer message fewer, so the forwarding node spends less on \
             sending, receiving and authentication.",
         throughput: None,
         original: None,
     },
     Episode {
+        number: 11,
         name: "lanes",
         title: "Kernel packet steering and batched system calls instead of one plain socket",
         before: Side { config: "lanes-shared", settings: &[("lanes", "shared")] },
         after: Side { config: "lanes-steered", settings: &[("lanes", "steered")] },
-        before_commit: None,
         common: &[],
         nodes: 5,
         rate: 8_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE },
         look_at: "recvfrom and sendto become recvmmsg and sendmmsg, and datagram classification moves into the kernel.",
         throughput: None,
         original: None,
     },
     Episode {
+        number: 12,
         name: "sessions",
         title: "Session IDs instead of course IDs for batched writes",
         before: Side { config: "ids-course", settings: &[] },
         after: Side { config: "ids-session", settings: &[] },
-        before_commit: None,
         common: &[],
         nodes: 1,
         rate: 200_000,
-        load: Load::Datagrams(Datagrams {
+        load: Datagrams {
             entry: Entry::Coordinator,
             sockets: 4,
             traffic: Traffic { gets_percent: 0, ids: [IdKind::Course, IdKind::Session], ..BATCHED },
-        }),
+        },
         look_at: "Look at the reply cache. Course IDs fill a large table for the whole reply window; a session \
             keeps only its unacknowledged writes. The rate is below the limit for course IDs.",
         throughput: None,
         original: None,
     },
     Episode {
+        number: 13,
         name: "batch-execution",
         title: "A batch is executed as a unit instead of being split into single requests",
         before: Side { config: "execution-split", settings: &[("batch-execution", "split")] },
         after: Side { config: "execution-grouped", settings: &[("batch-execution", "grouped")] },
-        before_commit: None,
         common: &[],
         nodes: 1,
         rate: 300_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Coordinator, sockets: 4, traffic: BATCHED }),
+        load: Datagrams { entry: Entry::Coordinator, sockets: 4, traffic: BATCHED },
         look_at: "Each datagram carries 64 requests. Executing them together saves the dispatch of each, and lets \
             the CPU fetch their index entries from memory in parallel. The new code path is red: compare its \
             width with the blue one that it replaces.",
@@ -411,184 +377,46 @@ pub const EPISODES: &[Episode] = &[
         original: None,
     },
     Episode {
+        number: 14,
         name: "batch-replication",
         title: "A batch is replicated as a unit instead of write by write",
         before: Side { config: "replication-split", settings: &[("batch-execution", "split")] },
         after: Side { config: "replication-grouped", settings: &[("batch-execution", "grouped")] },
-        before_commit: None,
         common: &[],
         nodes: 3,
         rate: 80_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Coordinator, sockets: 4, traffic: BATCHED }),
+        load: Datagrams { entry: Entry::Coordinator, sockets: 4, traffic: BATCHED },
         look_at: "Each datagram carries 64 requests. Before the change, every write has its own message to each \
             replica, its own acknowledgement and its own entry in the table of pending writes. Afterwards a \
             batch shares them. The new code path is red: compare its width with the blue one that it replaces.",
         throughput: None,
         original: None,
     },
-    #[cfg(target_os = "linux")]
     Episode {
-        name: "memcached-batches",
-        title: "Pipelined memcached sets are forwarded and replicated together instead of one by one",
-        before: Side { config: "commands-single", settings: &[] },
-        after: Side { config: "commands-batched", settings: &[] },
-        before_commit: Some(PLAIN_BATCHES_ONLY),
-        common: &[],
-        nodes: 3,
-        rate: 20_000,
-        load: Load::Pipelines(ClientLoad::MEMCACHED_SETS),
-        look_at: "Look at the UDP calls and frame authentication. They are paid per coordinator of a TCP read \
-            instead of per command.",
-        throughput: None,
-        original: None,
-    },
-    #[cfg(target_os = "linux")]
-    Episode {
-        name: "item-batches",
-        title: "Item commands travel in batches instead of one datagram each",
-        before: Side { config: "items-single", settings: &[] },
-        after: Side { config: "items-batched", settings: &[] },
-        before_commit: Some(PLAIN_BATCHES_ONLY),
-        common: &[],
-        nodes: 3,
-        rate: 20_000,
-        load: Load::Pipelines(ClientLoad::ITEMS),
-        look_at: "Look at the receive and send calls, and at replication. What remains per item is the hash of \
-            its name and the store.",
-        throughput: None,
-        original: None,
-    },
-    #[cfg(target_os = "linux")]
-    Episode {
-        name: "eviction",
-        title: "A full cache finds a victim in constant time instead of reading 32 records",
-        before: Side { config: "eviction-sampled", settings: &[] },
-        after: Side { config: "eviction-constant", settings: &[] },
-        before_commit: Some(PLAIN_BATCHES_ONLY),
-        common: &[],
-        nodes: 1,
-        rate: 60_000,
-        load: Load::Pipelines(ClientLoad::FULL_CACHE),
-        look_at: "Look at the search for victims, and at its cache misses in Slabs::key.",
-        throughput: None,
-        original: None,
-    },
-    Episode {
-        name: "background-work",
-        title: "A member checks four neighbours and one digest instead of 31 members and every partition",
-        before: Side { config: "checks-all", settings: &[] },
-        after: Side { config: "checks-neighbours", settings: &[] },
-        before_commit: Some(RELEASE_0_2),
-        common: &[],
-        nodes: 40,
-        rate: 50,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
-        look_at: "The cluster is nearly idle. Look at the TLS handshakes of v-bulk, and at the ticks and pings \
-                  of v-control.",
-        throughput: None,
-        original: None,
-    },
-    Episode {
-        name: "rare-pairs",
-        title: "Members that rarely talk sample their acknowledgements and pings",
-        before: Side { config: "acks-all", settings: &[] },
-        after: Side { config: "acks-sampled", settings: &[] },
-        before_commit: Some(RELEASE_0_2),
-        common: &[],
-        nodes: 40,
-        rate: 3_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
-        look_at: "Look at v-listener: its ticks, timer calls, sends and wakeups. The other threads show the \
-                  change of the episode before.",
-        throughput: None,
-        original: None,
-    },
-    #[cfg(target_os = "linux")]
-    Episode {
-        name: "bundles",
-        title: "A pipeline is one batch in pieces, and one bundle per member",
-        before: Side { config: "packets-single", settings: &[] },
-        after: Side { config: "packets-bundled", settings: &[] },
-        before_commit: Some(RELEASE_0_2),
-        common: &[],
-        nodes: 3,
-        rate: 40_000,
-        load: Load::Pipelines(ClientLoad { miss_percent: 0, ..ClientLoad::APPLICATION }),
-        look_at: "Look at sendmmsg and recvmmsg. The fragments of a bundle pass the network stack as one burst.",
-        throughput: None,
-        original: None,
-    },
-    #[cfg(target_os = "linux")]
-    Episode {
-        name: "local-misses",
-        title: "A complete replica answers a miss without the other replicas",
-        before: Side { config: "misses-confirmed", settings: &[] },
-        after: Side { config: "misses-local", settings: &[] },
-        before_commit: Some(RELEASE_0_2),
-        common: &[],
-        nodes: 3,
-        rate: 100_000,
-        load: Load::Pipelines(ClientLoad { miss_percent: 10, depth: 16, ..ClientLoad::GETS }),
-        look_at: "Look at the read groups and at the frames between members, which disappear.",
-        throughput: None,
-        original: None,
-    },
-    Episode {
+        number: 22,
         name: "worker-receive",
         title: "A busy worker receives its next datagrams itself instead of waiting for the listener",
         before: Side { config: "receive-listener", settings: &[("worker-receive", "off")] },
         after: Side { config: "receive-workers", settings: &[("worker-receive", "on")] },
-        before_commit: None,
         common: &[("workers", "4"), ("inline-batch", "0"), LONG_QUEUE[0], LONG_QUEUE[1]],
         nodes: 1,
         rate: 50_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 64, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::Random, sockets: 64, traffic: SINGLE },
         look_at: "Look at the width of v-listener, whose inverse bounds the cores that a node can use. A part of \
             recvmmsg moves to the workers, and those requests need no wakeup.",
         throughput: None,
         original: None,
     },
     Episode {
-        name: "short-wakeups",
-        title: "A profile-guided build moves rare cases out of the code of a wakeup",
-        before: Side { config: "wakeups-general", settings: &[] },
-        after: Side { config: "wakeups-short", settings: &[] },
-        before_commit: Some(RELEASE_0_3),
-        common: &[],
-        nodes: 15,
-        rate: 10_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 16, traffic: SINGLE }),
-        look_at: "Look at the part of v-listener outside system calls. Nodes that share a core find their code \
-            evicted from its caches at each wakeup, so the change is spread over many narrow frames. \
-            Record it after make pgo, with VIOLET=target/pgo/violet.",
-        throughput: None,
-        original: None,
-    },
-    #[cfg(target_os = "linux")]
-    Episode {
-        name: "memcached-output",
-        title: "The replies to a memcached pipeline share reused buffers and one TCP write",
-        before: Side { config: "replies-allocated", settings: &[] },
-        after: Side { config: "replies-reused", settings: &[] },
-        before_commit: Some(RELEASE_0_3),
-        common: &[],
-        nodes: 3,
-        rate: 60_000,
-        load: Load::Pipelines(ClientLoad { interface: Interface::Memcached, ..ClientLoad::APPLICATION }),
-        look_at: "Look at malloc, free and memcpy below the connection, and at its TCP writes and timer calls.",
-        throughput: None,
-        original: None,
-    },
-    Episode {
+        number: 25,
         name: "yield-before-sleep",
         title: "On a crowded host, a node lets the others run before it sleeps",
         before: Side { config: "yield-off", settings: &[("yield-before-sleep", "off")] },
         after: Side { config: "yield-on", settings: &[("yield-before-sleep", "on")] },
-        before_commit: None,
         common: ONE_WORKER,
         nodes: 15,
         rate: 16_000,
-        load: Load::Datagrams(Datagrams { entry: Entry::Random, sockets: 64, traffic: SINGLE }),
+        load: Datagrams { entry: Entry::Random, sockets: 64, traffic: SINGLE },
         look_at: "A node that has run out of work sleeps in epoll_wait, and the next sender pays for waking it. If it \
             first yields its core, datagrams often arrive meanwhile and need no wakeup. The new sched_yield \
             is red. Compare its width with what epoll_wait, sendmmsg and recvmmsg lose.",
@@ -601,17 +429,17 @@ pub const EPISODES: &[Episode] = &[
     },
 ];
 
-/// The episode of a number, counted from 1, or of a name.
+/// The episode of a number or of a name.
 ///
 /// # Errors
 /// The episode is unknown. The message lists the valid ones.
-pub fn find(wanted: &str) -> Result<(usize, &'static Episode)> {
-    let is_it =
-        |(index, episode): &(usize, &Episode)| wanted == episode.name || wanted.parse() == Ok(index + 1);
-    let found = EPISODES.iter().enumerate().find(is_it).map(|(index, episode)| (index + 1, episode));
+pub fn find(wanted: &str) -> Result<&'static Episode> {
+    let found =
+        EPISODES.iter().find(|episode| wanted == episode.name || wanted.parse() == Ok(episode.number));
     found.ok_or_else(|| {
-        let names: Vec<&str> = EPISODES.iter().map(|episode| episode.name).collect();
-        anyhow!("unknown episode '{wanted}'; use 1 to {} or one of {}", names.len(), names.join(", "))
+        let names =
+            Vec::from_iter(EPISODES.iter().map(|episode| format!("{} ({})", episode.name, episode.number)));
+        anyhow!("unknown episode '{wanted}'; use one of {}", names.join(", "))
     })
 }
 
@@ -620,7 +448,7 @@ pub fn find(wanted: &str) -> Result<(usize, &'static Episode)> {
 /// # Errors
 /// The configuration is unknown. The message lists the valid ones.
 pub fn find_config(wanted: &str) -> Result<(&'static Episode, Side)> {
-    let defaults = (find(DEFAULTS_EPISODE)?.1, DEFAULTS);
+    let defaults = (find(DEFAULTS_EPISODE)?, DEFAULTS);
     let sides = || {
         EPISODES
             .iter()
@@ -635,8 +463,8 @@ pub fn find_config(wanted: &str) -> Result<(&'static Episode, Side)> {
 }
 
 /// The folder of an episode's side.
-pub fn folder(number: usize, episode: &Episode, what: &str) -> String {
-    format!("{number:02}-{}-{what}", episode.name)
+pub fn folder(episode: &Episode, what: &str) -> String {
+    format!("{:02}-{}-{what}", episode.number, episode.name)
 }
 
 #[cfg(test)]
@@ -646,12 +474,15 @@ mod tests {
     #[test]
     fn episodes_and_configurations_are_found_or_what_there_is_is_said() {
         assert_eq!(
-            find("2").map(|(number, episode)| (number, episode.name)).unwrap(),
+            find("2").map(|episode| (episode.number, episode.name)).unwrap(),
             (2, "replication-sockets")
         );
-        assert_eq!(find("lanes").unwrap().0, 11);
+        assert_eq!(
+            ["lanes", "worker-receive", "yield-before-sleep"].map(|name| find(name).unwrap().number),
+            [11, 22, 25]
+        );
         let error = find("12x").expect_err("there is none").to_string();
-        assert!(error.starts_with("unknown episode '12x'; use 1 to 25 or one of reply-sockets, "));
+        assert!(error.starts_with("unknown episode '12x'; use one of reply-sockets (1), "));
         let (episode, side) = find_config("replication-per-request").expect("it is there");
         assert_eq!((episode.name, side.settings), ("replication-sockets", episode.before.settings));
         assert!(find_config("x").expect_err("there is none").to_string().contains("batch-32"));
@@ -670,10 +501,14 @@ mod tests {
     #[test]
     fn both_sides_differ_and_names_are_unique() {
         for (index, episode) in EPISODES.iter().enumerate() {
-            let [before, after] = [episode.before, episode.after]
-                .map(|side| (side.settings, episode.ids(side), episode.commit(side)));
+            let [before, after] =
+                [episode.before, episode.after].map(|side| (side.settings, episode.ids(side)));
             assert_ne!(before, after);
-            assert!(EPISODES[..index].iter().all(|other| other.name != episode.name));
+            assert!(
+                EPISODES[..index]
+                    .iter()
+                    .all(|other| other.name != episode.name && other.number < episode.number)
+            );
         }
     }
 
@@ -692,6 +527,6 @@ mod tests {
     #[test]
     fn the_configuration_defaults_sets_nothing() {
         let (episode, side) = find_config("defaults").unwrap();
-        assert!(episode.settings(side, &[]).is_empty() && episode.commit(side).is_none());
+        assert!(episode.settings(side, &[]).is_empty());
     }
 }

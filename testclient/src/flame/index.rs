@@ -36,10 +36,10 @@ const GROUPS_SHOWN_MAX: usize = 3;
 /// There are no episodes, a `meta.json` is invalid, or the page cannot be written.
 pub fn write(out: &Path) -> Result<PathBuf> {
     let mut entries = Vec::new();
-    for (index, episode) in EPISODES.iter().enumerate() {
-        if let Some(pair) = Pair::read(out, index + 1, episode)? {
+    for episode in EPISODES {
+        if let Some(pair) = Pair::read(out, episode)? {
             entries.push(pair.draw(out).unwrap_or_else(|error| {
-                eprintln!("violet-testclient: warning: episode {}: {error:#}", pair.number);
+                eprintln!("violet-testclient: warning: episode {}: {error:#}", episode.number);
                 pair.unusable()
             }));
         }
@@ -67,7 +67,6 @@ struct Entry {
 
 /// The recordings of an episode.
 struct Pair {
-    number: usize,
     episode: &'static Episode,
     /// The folders of the sides, before and after.
     folders: [String; 2],
@@ -76,8 +75,8 @@ struct Pair {
 
 impl Pair {
     /// Reads both sides of an episode; `None` if either has not been recorded.
-    fn read(out: &Path, number: usize, episode: &'static Episode) -> Result<Option<Self>> {
-        let mut folders = ["before", "after"].map(|what| episodes::folder(number, episode, what));
+    fn read(out: &Path, episode: &'static Episode) -> Result<Option<Self>> {
+        let mut folders = ["before", "after"].map(|what| episodes::folder(episode, what));
         if !folders.iter().all(|folder| out.join(folder).is_dir()) {
             return Ok(None);
         }
@@ -87,11 +86,11 @@ impl Pair {
             folders.reverse();
             metas.reverse();
         }
-        Ok(Some(Self { number, episode, folders, metas }))
+        Ok(Some(Self { episode, folders, metas }))
     }
 
     fn diff_folder(&self) -> String {
-        episodes::folder(self.number, self.episode, "diff")
+        episodes::folder(self.episode, "diff")
     }
 
     /// Writes the episode's pictures and tables.
@@ -114,7 +113,12 @@ impl Pair {
     }
 
     fn heading(&self) -> String {
-        format!("<h2 id=\"{}\">{}. {}</h2>\n", self.episode.name, self.number, escape(self.episode.title))
+        format!(
+            "<h2 id=\"{}\">{}. {}</h2>\n",
+            self.episode.name,
+            self.episode.number,
+            escape(self.episode.title)
+        )
     }
 
     fn row(&self, cpu: Option<&Change>, throughput: Option<&(String, Change)>) -> String {
@@ -129,7 +133,7 @@ impl Pair {
         format!(
             "<tr><td><a href=\"#{name}\">{}. {name}</a><br>{}<td class=\"figure\">{cpu}\
              <td class=\"figure\">{throughput}<td class=\"figure\">{}</tr>\n",
-            self.number,
+            self.episode.number,
             escape(title),
             original.map_or("", |original| original.result)
         )
@@ -168,7 +172,7 @@ impl Pair {
              <a href=\"{diff}/{TABLE_FILE}\">all groups and frames</a>, and the plain graphs \
              <a href=\"{first}/{FLAME_FILE}\">before</a> and <a href=\"{second}/{FLAME_FILE}\">after</a>.</p>\n",
             escape(&setup(after, before)),
-            self.number
+            self.episode.number
         )
     }
 }

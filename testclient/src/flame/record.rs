@@ -7,8 +7,6 @@ use std::process::Command;
 use anyhow::{Context, Result, anyhow};
 use serde::{Deserialize, Serialize};
 use violet_cli_support::text;
-#[cfg(target_os = "linux")]
-use violet_measure::bench;
 
 use super::groups;
 use super::stacks::Stacks;
@@ -179,33 +177,6 @@ impl ResultRecord {
             generator_late_p99_ms: tally.lateness.ms(99.0),
             lost: counts.offered - counts.answered,
             refused: counts.refused,
-        }
-    }
-
-    /// Builds one round's result from the benchmark generator's tally and the nodes' total CPU time.
-    #[cfg(target_os = "linux")]
-    pub fn of_pipelines(
-        tally: &bench::Tally,
-        rate_offered: u32,
-        seconds: f64,
-        cpu_nanos: Option<u64>,
-    ) -> Self {
-        let ms = |percentile| tally.latency.value_at_percentile(percentile) as f64 / 1e6;
-        let rate_reached = tally.answered as f64 / seconds;
-        let cpu_us_per_request =
-            cpu_nanos.filter(|_| 0 < tally.answered).map(|nanos| nanos as f64 / 1e3 / tally.answered as f64);
-        Self {
-            rate_reached,
-            offered_was_reached: f64::from(rate_offered) * REACHED_SHARE_MIN <= rate_reached,
-            cpu_us_per_request,
-            cpu_us_rounds: cpu_us_per_request.into_iter().collect(),
-            p50_ms: ms(50.0),
-            p99_ms: ms(99.0),
-            p999_ms: ms(99.9),
-            max_ms: ms(100.0),
-            generator_late_p99_ms: tally.lateness.value_at_percentile(99.0) as f64 / 1e6,
-            lost: tally.lost,
-            refused: tally.refused,
         }
     }
 }

@@ -13,7 +13,7 @@ use violet_cli_support::process;
 
 use super::change::PAIRS_MIN;
 use super::comparison::Comparison;
-use super::episodes::{self, Datagrams, Episode, Load, Side, VALUE_BYTES};
+use super::episodes::{self, Datagrams, Episode, Side, VALUE_BYTES};
 use super::record::{
     self, LoadRecord, META_FILE, MachineRecord, Meta, PairedRounds, ResultRecord, STACKS_FILE,
     SamplingRecord, ThroughputRecord,
@@ -21,8 +21,6 @@ use super::record::{
 use super::sampler::{self, Recording, Sampler, Symbols, Target};
 use super::stacks::Stacks;
 use super::{index, input, picture, throughput, warnings};
-#[cfg(target_os = "linux")]
-use crate::servers::client_loads::{CLIENTS, ClientLoad, Interface};
 use crate::servers::own::{Home, OwnCluster};
 use violet_measure::batch;
 use violet_measure::interrupt::Stop;
@@ -48,9 +46,6 @@ pub struct HowArguments {
     /// The violet binary to run.
     #[arg(long, value_name = "FILE")]
     pub violet: PathBuf,
-    /// A build of the earlier commit, for the episodes that start from one; see `flame list`.
-    #[arg(long, value_name = "FILE")]
-    pub other: Option<PathBuf>,
     /// UDP port of the first node; the others use consecutive ports.
     #[arg(long, default_value_t = 26_410)]
     pub port: u16,
@@ -122,8 +117,8 @@ pub fn run(arguments: &TakeArguments) -> Result<bool> {
             if arguments.name.is_some() {
                 bail!("--name works only with --config: an episode has fixed directory names");
             }
-            let (number, episode) = episodes::find(wanted)?;
-            Recorder::new(&arguments.how)?.take_episode(number, episode, &arguments.out)?;
+            let episode = episodes::find(wanted)?;
+            Recorder::new(&arguments.how)?.take_episode(episode, &arguments.out)?;
             println!("see {}#{}", index::write(&arguments.out)?.display(), episode.name);
             return Ok(true);
         }
@@ -168,9 +163,9 @@ impl<'a> Recorder<'a> {
     ///
     /// # Errors
     /// A profile cannot be recorded or written.
-    pub fn take_episode(&mut self, number: usize, episode: &Episode, out: &Path) -> Result<()> {
-        println!("episode {number}, {}: {}", episode.name, episode.title);
-        let names = ["before", "after"].map(|what| episodes::folder(number, episode, what));
+    pub fn take_episode(&mut self, episode: &Episode, out: &Path) -> Result<()> {
+        println!("episode {}, {}: {}", episode.number, episode.name, episode.title);
+        let names = ["before", "after"].map(|what| episodes::folder(episode, what));
         let sides = [episode.before, episode.after];
         let profiles = in_pairs(self.how.rounds, |side| self.take(&names[side], episode, sides[side]))?;
         let throughputs = self.take_throughput(&names, episode)?;
@@ -193,7 +188,7 @@ impl<'a> Recorder<'a> {
     ) -> Result<[Option<ThroughputRecord>; 2]> {
         let Some(load) = episode.throughput else { return Ok([None, None]) };
         let (episode, how) = (Episode { common: load.common, ..*episode }, self.how);
-        let homes = [self.home(&episode, episode.before)?, self.home(&episode, episode.after)?];
+        let homes = [self.home(&episode, episode.before), self.home(&episode, episode.after)];
         let rates = in_pairs(how.rounds, |side| {
             let rate = throughput::measure(load, &homes[side], how.warm_up_seconds, how.seconds)?;
             println!("{}: {} on {} nodes, {rate:.0} requests/s", names[side], load.cell.name(), load.nodes);
@@ -225,22 +220,16 @@ impl<'a> Recorder<'a> {
     }
 
     /// How the nodes of one side start, without admin ports.
-    fn home(&self, episode: &Episode, side: Side) -> Result<Home> {
+    fn home(&self, episode: &Episode, side: Side) -> Home {
         let how = self.how;
-        let binary = match episode.commit(side) {
-            Some(commit) => how.other.as_ref().with_context(|| {
-                format!("{} needs a build of commit {commit}; pass it with --other", side.config)
-            })?,
-            None => &how.violet,
-        };
-        Ok(Home {
-            violet: binary.clone(),
+        Home {
+            violet: how.violet.clone(),
             directory: how.dir.clone(),
             port: how.port,
             admin_port: None,
             settings: episode.settings(side, &how.settings),
             has_data: false,
-        })
+        }
     }
 
     /// Records one round in a single attempt, even if the offered rate is not reached.
@@ -255,7 +244,7 @@ impl<'a> Recorder<'a> {
             .port
             .checked_add(ADMIN_PORT_OFFSET)
             .context("--port: too few ports above it; use a lower port")?;
-        let home = Home { admin_port: Some(admin_port), ..self.home(episode, side)? };
+        let home = Home { admin_port: Some(admin_port), ..self.home(episode, side) };
         let binary = &home.violet;
         let admins: Vec<SocketAddr> =
             (admin_port..).take(load.nodes).map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
@@ -267,24 +256,12 @@ impl<'a> Recorder<'a> {
             seconds: how.seconds,
             hz: how.hz,
         };
-        let (result, recording) = match episode.load {
-            Load::Datagrams(datagrams) => {
-                measure(&load, datagrams, episode.ids(side), &home, sampler, &target)?
-            }
-            #[cfg(target_os = "linux")]
-            Load::Pipelines(clients) => super::pipelines::measure(
-                &load,
-                ClientLoad { nodes: load.nodes, ..clients },
-                home.clone(),
-                sampler,
-                &target,
-            )?,
-        };
+        let (result, recording) = measure(&load, episode.load, episode.ids(side), &home, sampler, &target)?;
         let stacks = recording.stacks(&target, &mut self.symbols)?;
         let meta = Meta {
             name: name.to_owned(),
             config: Some(side.config.to_owned()),
-            commit: episode.commit(side).map_or_else(|| record::commit(binary), str::to_owned),
+            commit: record::commit(binary),
             settings: home.settings,
             result,
             load,
@@ -311,34 +288,19 @@ fn in_pairs<T>(pairs: u64, mut round: impl FnMut(usize) -> Result<T>) -> Result<
 fn load(episode: &Episode, how: &HowArguments) -> LoadRecord {
     let (nodes, rate_offered) = (how.nodes.unwrap_or(episode.nodes), how.rate.unwrap_or(episode.rate));
     let HowArguments { warm_up_seconds, seconds, .. } = *how;
-    match episode.load {
-        Load::Datagrams(Datagrams { entry, sockets, traffic }) => LoadRecord {
-            nodes,
-            entry: entry.name().into(),
-            rate_offered,
-            sockets,
-            batch: Some(traffic.batch).filter(|&batch| 1 < batch),
-            keys: traffic.keys,
-            value_bytes: VALUE_BYTES,
-            gets_percent: traffic.gets_percent,
-            warm_up_seconds,
-            seconds,
-            rounds: 1,
-        },
-        #[cfg(target_os = "linux")]
-        Load::Pipelines(ClientLoad { interface, depth, keys, value_bytes, get_percent, .. }) => LoadRecord {
-            nodes,
-            entry: if interface == Interface::Routed { "coordinator" } else { "random" }.into(),
-            rate_offered,
-            sockets: CLIENTS,
-            batch: Some(depth as u64),
-            keys: keys as usize,
-            value_bytes,
-            gets_percent: get_percent as usize,
-            warm_up_seconds,
-            seconds,
-            rounds: 1,
-        },
+    let Datagrams { entry, sockets, traffic } = episode.load;
+    LoadRecord {
+        nodes,
+        entry: entry.name().into(),
+        rate_offered,
+        sockets,
+        batch: Some(traffic.batch).filter(|&batch| 1 < batch),
+        keys: traffic.keys,
+        value_bytes: VALUE_BYTES,
+        gets_percent: traffic.gets_percent,
+        warm_up_seconds,
+        seconds,
+        rounds: 1,
     }
 }
 
