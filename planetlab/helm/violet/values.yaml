@@ -70,8 +70,6 @@ security:
   extraSecrets: []
 
 # Entries of violet.toml; see docs/reference/settings.md. A change restarts the pods one by one.
-# Unless you set peer-encryption, `helm install` chooses require and `helm upgrade` keeps the installed value.
-# Set it yourself with Argo CD and other users of `helm template`. "" omits it, for an image that does not know it.
 settings:
   admin-commands: key
   verify-source: "on"
@@ -111,7 +109,7 @@ networkPolicy:
   # To ports.admin. List Prometheus here.
   monitoring: []
 
-# A CronJob that takes a snapshot with the read-only backup key; a dump if the nodes have settings.backups or no volume.
+# A CronJob that takes a snapshot with the read-only backup key.
 backup:
   enabled: false
   # The PersistentVolumeClaim for the backups. It is yours, so that it outlives the release.

@@ -4,12 +4,13 @@ import re
 
 from . import modes
 from .commands import CHART, SCRATCH, attempt, output, run
-from .encryption import UPGRADE_MODES
 from .release import ANYONE, GENERATED_KEY, NO_PODS, POD_NETWORK, Context, Release
 
 ONE_POD = "--set=replicaCount=1,preStopSeconds=0"
 #: The exit status of violet-client for a refused request.
 REFUSED = 4
+#: The ways in which `helm upgrade` treats the values of the last revision.
+UPGRADE_MODES = ("--reuse-values", "--reset-then-reuse-values", "--reset-values", "")
 #: Values with which no client key can serve.
 KEYLESS = ("--set=testClient.enabled=true", "--set=memcached.enabled=true")
 
@@ -61,9 +62,6 @@ def refusals(context: Context) -> None:
     release.upgrade(*KEYLESS)
     expect(not release.generated_key_file(), "with allowClients, a deleted key stays deleted")
     release.uninstall()
-
-    error = attempt("helm", "template", CHART, ANYONE, "--set=image.tag=0.7.0").stderr
-    expect("raise image.tag" in error, "`any` is refused for an image that does not know it")
 
 
 def open_release(context: Context) -> None:

@@ -28,7 +28,8 @@ ADDITIONS = (
     *("", DISKLESS, "consistency=available", "consistency=strict", "when-full=evict", "backups=1", "replicas=2"),
     *("values=disk", "durability=sync", "disk-mib=31", "disk-mib=32", "values=disk disk-mib=1024", "format=1"),
     *("write-rule=quorum", "write-rule=one", "read-rule=quorum", "fan-out=all", "fan-out=1", "memcached-flush=true"),
-    *("memcached-order=barriers", "memcached-order=per-key", "memcached-order=full", f"{MEMCACHED} format=1"),
+    *("memcached-order=barriers", "memcached-order=per-key", "memcached-order=full", "legacy-metrics=on"),
+    *("peer-encryption=accept", "peer-encryption=send"),
 )
 #: Each is tried alone, with the memcached port, and with the client key.
 PROTECTIONS = (

@@ -19,9 +19,7 @@ def check(context: Context) -> None:
     release.helm("install", "shop", str(parent), GLOBAL, "--set=violet.enabled=false")
     expect(not release.kubectl("get", "statefulsets", "-o", "name"), "violet.enabled=false installs nothing")
     release.helm("upgrade", "shop", str(parent), GLOBAL, "--set=violet.enabled=true,violet.nodeSelector.absent=label")
-    config = release.kubectl("get", "configmap", "shop-violet", "-o", "jsonpath={.data}")
-    expect('peer-encryption = \\"require' in config, "an upgrade that enables it founds an encrypted cluster")
-    expect(bool(release.secret("shop-violet-client-key")), "that cluster gets a client key")
+    expect(bool(release.secret("shop-violet-client-key")), "an upgrade that enables it generates a client key")
     release.helm("uninstall", "shop")
 
     enabled = "--set=" + ",".join(f"{one}.enabled=true,{one}.security.allowClients={{any}}" for one in ALIASES)

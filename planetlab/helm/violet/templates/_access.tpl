@@ -69,9 +69,6 @@ It is then kept until its Secret is deleted or replaced, so that adding security
 {{- if and $allowsAny (lt 1 (len $security.allowClients)) -}}
   {{- fail "security.allowClients: any admits everyone, so it must be the only entry" -}}
 {{- end -}}
-{{- if and $allowsAny (eq .Values.image.tag "0.7.0") -}}
-  {{- fail "the image 0.7.0 does not start with security.allowClients={any}; raise image.tag, or list networks" -}}
-{{- end -}}
 
 {{- if .Values.testClient.enabled -}}
   {{- if $secret -}}

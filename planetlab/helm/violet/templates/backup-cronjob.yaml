@@ -1,7 +1,6 @@
 {{- if (.Values.backup).enabled }}
 {{- /* A CronJob's name has at most 52 characters. */}}
 {{- $name := printf "%s-backup" (include "violet.fullname" . | trunc 45 | trimSuffix "-") }}
-{{- $hasNoSnapshots := or (include "violet.diskless" .) (int .Values.settings.backups) }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -61,7 +60,7 @@ spec:
               args:
                 - /backups/{{ include "violet.fullname" . }}
                 - {{ int .Values.backup.keep | quote }}
-                - {{ if $hasNoSnapshots }}dump{{ else }}snapshot{{ end }}
+                - snapshot
               env:
                 - {name: PATH, value: "/usr/bin:/tools"}
                 - {name: VIOLET_SERVERS, value: {{ include "violet.seeds" . | quote }}}
