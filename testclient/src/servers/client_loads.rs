@@ -1,6 +1,6 @@
 //! The loads of applications: items, misses, unrouted clients, the memcached port and full caches.
 //!
-//! The benchmark's `clients` rows saturate servers with them, and flame graph episodes offer them at a fixed rate.
+//! The benchmark's `clients` rows saturate servers with them.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
