@@ -1,7 +1,8 @@
-//! Advice for a flag of `serve` that was given to `cluster`, or the reverse. Clap only suggests similar spellings.
+//! Advice for a flag of `serve` that was given to `cluster`, or the reverse, and for that of a removed setting.
+//! Clap only suggests similar spellings.
 
 use clap::error::{ContextKind, ErrorKind};
-use violet::config::Setting;
+use violet::config::{RemovedSetting, Setting};
 use violet::local_cluster::OWN_SETTINGS;
 
 /// The error line, if the subcommand expresses the unknown flag in another way.
@@ -21,6 +22,7 @@ pub fn explain(subcommand: &str, error: &clap::Error) -> Option<String> {
         ("cluster", "advertise") => "use '--public'",
         ("cluster", name) if OWN_SETTINGS.contains(&name) => "the cluster sets it for each node",
         ("cluster", name) if Setting::named(name).is_ok() => &format!("use '--set {name}=VALUE'"),
+        ("serve" | "cluster", name) => &RemovedSetting::named(name)?.to_string(),
         _ => return None,
     };
     Some(format!("unexpected argument '{flag}' found; {advice} (see --help)"))

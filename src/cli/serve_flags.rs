@@ -57,7 +57,6 @@ fn setting_flag(setting: &Setting) -> Arg {
         .help_heading(group)
         .display_order(place)
         .value_name(setting.unit)
-        .hide(setting.name == "format")
         .hide_short_help(summary.is_none())
         .help(summary.unwrap_or_else(|| help.clone()))
         .long_help(help)

@@ -107,7 +107,9 @@ impl Recording {
             command
                 .args(["--workers=1", "--servers", &seeds, "--data"])
                 .arg(self.directory.path().join(name));
-            for (name, value) in settings.as_object().expect("settings") {
+            // Without the removed setting `format`, the stored cluster ID alone must keep key names private.
+            for (name, value) in settings.as_object().expect("settings").iter().filter(|it| it.0 != "format")
+            {
                 command.arg(format!("--{name}={}", text(value)));
             }
             // Otherwise a backup node allocates a reserve of 256 MiB.

@@ -104,6 +104,34 @@ fn the_check_compares_the_settings_with_the_data_directory() {
 }
 
 #[test]
+fn a_removed_setting_is_refused_with_its_replacement() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (file, nodes) = (directory.path().join("violet.toml"), directory.path().join("cluster"));
+    for (name, variable, value, replacement) in [
+        ("format", "VIOLET_FORMAT", "1", "scan=off"),
+        ("legacy-metrics", "VIOLET_LEGACY_METRICS", "off", "_total"),
+    ] {
+        let check = |command: &mut Command, origin: &str| {
+            let refusal = refusal_of(command);
+            let words = [origin, "this setting was removed", replacement];
+            assert!(words.iter().all(|it| refusal.contains(it)), "{command:?}: {refusal}");
+        };
+        let (flag, assignment) = (format!("--{name}"), format!("{name}={value}"));
+        fs::write(&file, format!("{name} = '{value}'")).expect("a file");
+        for serve in [&["serve", "--check"][..], &["serve"]] {
+            check(violet(serve).args([&flag, value]), &flag);
+            check(violet(serve).arg(format!("--{assignment}")), &flag);
+            check(violet(serve).env(variable, value), variable);
+            check(violet(serve).arg("--config").arg(&file), &format!("violet.toml: {name}"));
+        }
+        let cluster = ["cluster", "--dir", nodes.to_str().expect("text")];
+        check(violet(&cluster).args([&flag, value]), &flag);
+        check(violet(&cluster).args(["--set", &assignment]), &format!("--set {name}"));
+        check(violet(&cluster).env(variable, value), variable);
+    }
+}
+
+#[test]
 fn the_short_help_has_the_common_settings_and_the_long_one_all() {
     let settings = |flag: &str| {
         let help = stdout_of(&mut violet(&["serve", flag]));
@@ -116,8 +144,7 @@ fn the_short_help_has_the_common_settings_and_the_long_one_all() {
     };
     let (common, lines) = settings("-h");
     assert!(common == 18 && lines <= 60, "{common} settings in {lines} lines");
-    // `format` is accepted, but not listed.
-    assert_eq!(settings("--help").0, violet::config::SETTINGS.len() - 1);
+    assert_eq!(settings("--help").0, violet::config::SETTINGS.len());
 }
 
 #[test]

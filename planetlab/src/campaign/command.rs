@@ -27,8 +27,6 @@ use crate::{files, memory, when};
 const PLAN_BYTES_MAX: usize = 1 << 20;
 const NODE_SETTINGS_HINT: &str =
     "change a node setting with 'restart --set', or compare its values with 'sweep --vary'";
-/// The names that both a plan and a node have a setting of.
-const PLAN_AND_NODE_SETTINGS: [&str; 1] = ["format"];
 /// Where `deploy` puts the test client.
 const PROGRAM_DEFAULT: &str = "current/violet-testclient";
 
@@ -496,8 +494,7 @@ fn servers(inventory: &Inventory) -> Result<Vec<Server>> {
 /// Refuses a `--set` that is meant for the nodes.
 fn check_change(change: &str) -> Result<()> {
     let name = change.split('=').next().unwrap_or_default().trim();
-    let is_for_nodes =
-        name == "settings" || Setting::named(name).is_ok() && !PLAN_AND_NODE_SETTINGS.contains(&name);
+    let is_for_nodes = name == "settings" || Setting::named(name).is_ok();
     ensure!(!is_for_nodes, "--set {change}: here --set changes the plan; {NODE_SETTINGS_HINT}");
     Ok(())
 }

@@ -37,15 +37,6 @@ choices! {
         /// The coordinator has applied it.
         One "one"
     }
-    /// The setting `format`. Every cluster takes items, whatever it says.
-    RecordFormat {
-        /// No effect.
-        Auto "auto"
-        /// A cluster that this node founds keeps its key names private.
-        One "1"
-        /// No effect.
-        Two "2"
-    }
     /// What a write does that finds no memory.
     WhenFull {
         /// It fails.
@@ -112,7 +103,7 @@ choices! {
     }
     /// Whether clients may list key names.
     ScanAccess {
-        /// Unless the cluster was founded with `format=1`, or before there were scans.
+        /// Unless the cluster was founded with private key names.
         Auto "auto"
         /// Clients may list key names.
         On "on"

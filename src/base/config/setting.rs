@@ -1,6 +1,6 @@
 //! The metadata of one setting: lookup by name, environment variable and help heading.
 
-use super::{Config, SETTINGS};
+use super::{Config, RemovedSetting, SETTINGS};
 use violet_cli_support::words::nearest;
 
 /// One row of the table, for help and for loading.
@@ -22,10 +22,13 @@ impl Setting {
     /// The setting of this name.
     ///
     /// # Errors
-    /// [`UnknownSetting`], with the closest name if one is similar.
+    /// [`UnknownSetting`], with the replacement of a removed setting, or the closest name if one is similar.
     pub fn named(name: &str) -> Result<&'static Self, UnknownSetting> {
-        SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| UnknownSetting {
-            suggestion: nearest(name, SETTINGS.iter().map(|setting| setting.name)),
+        SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| {
+            match RemovedSetting::named(name) {
+                Some(removed) => UnknownSetting::Removed(removed),
+                None => UnknownSetting::Misspelt(nearest(name, SETTINGS.iter().map(|setting| setting.name))),
+            }
         })
     }
 
@@ -74,15 +77,24 @@ impl Setting {
     /// The environment variable of this setting.
     #[must_use]
     pub fn env(&self) -> String {
-        format!("VIOLET_{}", self.name.replace('-', "_").to_uppercase())
+        variable_of(self.name)
     }
+}
+
+/// The environment variable for the name of a setting.
+pub(super) fn variable_of(name: &str) -> String {
+    format!("VIOLET_{}", name.replace('-', "_").to_uppercase())
 }
 
 /// No setting has the given name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no such setting{}", .suggestion.map_or(String::new(), |name| format!("; did you mean {name}?")))]
-pub struct UnknownSetting {
-    suggestion: Option<&'static str>,
+pub enum UnknownSetting {
+    /// It never existed. This has the closest name, if one is similar.
+    #[error("there is no such setting{}", .0.map_or(String::new(), |name| format!("; did you mean {name}?")))]
+    Misspelt(Option<&'static str>),
+    /// An earlier release had it.
+    #[error("{0}")]
+    Removed(&'static RemovedSetting),
 }
 
 /// The settings that most deployments need.
@@ -148,7 +160,6 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         &[
             "data",
             "values",
-            "format",
             "consistency",
             "backups",
             "durability",

@@ -38,7 +38,6 @@ modes! {
     one_node_sync_disk:   1, "data=d durability=sync values=disk",  lacks [];
     one_node_disk_values: 1, "data=d durability=buffered values=disk", lacks [];
     one_node_strict:      1, "data=d consistency=strict durability=buffered", lacks [Siblings];
-    format_1:             4, "format=1",                                     lacks [];
     default_cluster:      4, "",                                             lacks [];
     quorums_and_proxy:    4, "write-rule=quorum read-rule=quorum reply-mode=proxy", lacks [];
     cache:                2, "when-full=evict replicas=1",                   lacks [];
