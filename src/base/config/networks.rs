@@ -3,6 +3,11 @@
 use super::{Limits, SettingValue};
 use std::net::IpAddr;
 
+/// The share of an address family that a network with a prefix length of 0 has.
+const ALL_ADDRESSES: u64 = 1 << 32;
+/// All private and loopback ranges together have a third of this, and IPv6's global unicast range has four times as much.
+const VOUCHED_SHARE_MAX: u64 = ALL_ADDRESSES / 32;
+
 /// IPv4 and IPv6 networks, each with its prefix length, or `any`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
@@ -31,10 +36,16 @@ impl Networks {
         self.list.is_empty()
     }
 
-    /// Whether a listed source address is unlikely to be a victim's. A network of all addresses vouches for none.
+    /// Whether a listed source address is unlikely to be a victim's. A list that covers much of the Internet vouches for none,
+    /// however it is divided into networks.
     #[must_use]
     pub fn vouches_for_sources(&self) -> bool {
-        !self.is_empty() && self.list.iter().all(|(_, prefix)| 0 < *prefix)
+        let is_narrow = |is_ipv4: bool| {
+            let family = self.list.iter().filter(|(address, _)| address.is_ipv4() == is_ipv4);
+            let share: u64 = family.map(|(_, prefix)| ALL_ADDRESSES.unbounded_shr(*prefix)).sum();
+            share <= VOUCHED_SHARE_MAX
+        };
+        !self.is_empty() && is_narrow(true) && is_narrow(false)
     }
 
     /// Whether the operator has chosen: a list, or `any`.
@@ -134,6 +145,23 @@ mod tests {
             parse(&"::1,".repeat(Networks::COUNT_MAX)).is_some()
                 && parse(&"::1,".repeat(Networks::COUNT_MAX + 1)).is_none()
         );
+    }
+
+    #[test]
+    fn a_list_that_covers_much_of_the_internet_vouches_for_no_source() {
+        let eighths = |count: u32| (0..count).map(|first| format!("{first}.0.0.0/8,")).collect::<String>();
+        let private =
+            "10.0.0.0/8,127.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7,fe80::/10,::1";
+        for list in ["192.0.2.7", "2001:db8::/32", private, &eighths(8)] {
+            assert!(parse(list).unwrap().vouches_for_sources(), "{list}");
+        }
+        let halves = ["0.0.0.0/1,128.0.0.0/1", "::/1,8000::/1", "::ffff:0.0.0.0/97"];
+        for list in ["", "any", "0.0.0.0/0", "10.0.0.1,2000::/3", &eighths(9), &eighths(256)]
+            .into_iter()
+            .chain(halves)
+        {
+            assert!(!parse(list).unwrap().vouches_for_sources(), "{list}");
+        }
     }
 
     #[test]

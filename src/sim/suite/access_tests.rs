@@ -151,7 +151,7 @@ fn replay(seed: u64, bugs: Bugs) -> Result<(), String> {
 /// Requests of every kind carry the victim's address.
 fn forge_sources(seed: u64, bugs: Bugs) -> Result<(), String> {
     let fan_out = ["adaptive", "all"][seed as usize % 2];
-    let admitted = ["any", "0.0.0.0/0"][seed as usize / 2 % 2];
+    let admitted = ["any", "0.0.0.0/0", "0.0.0.0/1,128.0.0.0/1"][seed as usize % 3];
     let mut run =
         Run::new(seed, &[("verify-source", "on"), ("fan-out", fan_out), ("allow-clients", admitted)], bugs);
     let name = |number: usize| format!("{number:032}");
