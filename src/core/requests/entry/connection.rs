@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use violet_base::config::BatchExecution;
 use violet_base::metrics::Metric;
 use violet_base::time::{Duration, Instant};
-use violet_wire::{Key, MessageId};
+use violet_wire::{Key, MessageId, Status};
 
 impl Requests {
     /// Executes a command at once, if this node can do that alone. Otherwise it must be submitted.
@@ -30,6 +30,12 @@ impl Requests {
             self.shared.watch.sample(local.key, metric_of(local.command.verb));
         }
         outcome
+    }
+
+    /// The outcome of a read whose item is to be touched next, if that is certain without asking any holder.
+    pub(crate) fn decide_read_to_touch(&self, turn: &Turn<'_>, key: &Key) -> Option<Outcome<'static>> {
+        let misses = self.protocol.available()?.front_end.misses_before_touch(turn, key);
+        misses.then(|| Status::NoSuchKey.into())
     }
 
     /// Starts up to 64 operations in order. Like a datagram, each may be lost, so the caller retries them.
