@@ -2,6 +2,7 @@
 //!
 //! Invariant: writes are idempotent and commutative, so replicas that store the same writes converge.
 
+pub mod annex;
 pub mod cache_lines;
 pub mod chunks;
 mod cold;

@@ -10,6 +10,7 @@
 //! Invariant: the table is no part of any digest or of the engine's quota. Replicas therefore need not agree on it, and it refuses no
 //! write. A missing entry can let a deleted key return, but loses no data.
 
+use super::annex::Annex;
 use super::running_checksum::Checkpoint;
 use crate::log::{self, Log};
 use serde::{Deserialize, Serialize};
@@ -26,8 +27,6 @@ const CAPACITY_PER_ENTRY: usize = 2_048;
 const ENTRIES_MAX: usize = 1 << 17;
 /// Unmarked keys get an entry only while less than this fraction (1/n) of the table is used.
 const UNMARKED_SHARE: usize = 4;
-/// Starts the log note of a page: an annex of the receipts, of the second kind.
-const NOTE_PREFIX: [u8; 4] = [3, 0, 1, 1];
 
 /// The version times for which tombstones are retained.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,15 +83,13 @@ pub type Page = Vec<(u64, Entry)>;
 
 /// Appends entries to the log.
 pub fn log_page(log: &Log, page: &[(u64, Entry)]) {
-    let note = postcard::to_extend(page, NOTE_PREFIX.to_vec()).expect("a vector takes any length");
-    log.append(&log::Entry::Receipts { note: &note });
+    log.append(&log::Entry::Receipts { note: &Annex::RetainedTombstones.encode(&page) });
 }
 
 /// The entries that [`log_page`] has put into a log entry; `None` for any other.
 #[must_use]
 pub fn page_in(entry: &log::Entry<'_>) -> Option<Page> {
-    let log::Entry::Receipts { note } = entry else { return None };
-    postcard::from_bytes(note.strip_prefix(&NOTE_PREFIX)?).ok()
+    Annex::RetainedTombstones.decode(entry)
 }
 
 impl Entry {
