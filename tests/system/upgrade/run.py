@@ -16,16 +16,15 @@ from harness.launcher import WAIT_SECONDS, Failed, TooSlow
 from soak import modes
 from soak.cluster import Cluster, Node, Setup
 from soak.journal import Journal
-from soak.load import PROTOCOLS, WRITERS, Writer
+from soak.load import WRITERS, Writer
 
 from .clients import Previous
 from .flushes import Flushes
 
 ITEMS = modes.Mode("items", "--memcached-flush on")
-# With format=1, the previous release has no items and refuses a memcached port.
-PRIVATE = modes.Mode("private", "--format 1", has_memcached=False)
+# Only the previous release has the setting that founds a cluster with private key names.
+PRIVATE, PRIVATE_OLD_FLAGS = modes.Mode("private", ""), "--format 1"
 DISK = modes.Mode("disk", "--values disk --durability sync")
-# Like ITEMS and PRIVATE, it runs each release with its own default durability.
 STRICT = modes.Mode("strict", "--consistency strict", linearizable=True)
 SOAKED = [mode for mode in modes.MODES if mode.name in ("cache", "backups")]
 MODES = {mode.name: mode for mode in (ITEMS, PRIVATE, DISK, STRICT, *SOAKED)}
@@ -63,23 +62,23 @@ class Run:
         for writer in self.writers:
             self.counts += writer.counts
         if not self.journal.failures:
-            required = [name for name in REQUIRED_COUNTS if self.mode.has_memcached or "memcached" not in name]
-            self.journal.doubts += [f"the load had no {name}" for name in required if not self.counts[name]]
+            self.journal.doubts += [f"the load had no {name}" for name in REQUIRED_COUNTS if not self.counts[name]]
             shutil.rmtree(self.cluster.directory / "data", ignore_errors=True)
 
     def _scenario(self) -> None:
         """Upgrades the cluster, and rolls it back."""
         cluster = self.cluster
         self._start(self.old, *cluster.nodes)
+        self.previous.check_new_snapshot(cluster)
         if self.mode == ITEMS:
             self._flush_mixed_cluster()
-        writers = self._new_writers(("plain",) if self.mode == PRIVATE else PROTOCOLS)
+        writers = self._new_writers()
         self._under_load(self._upgrade, writers)
         if self.mode == ITEMS:
             self.flushes.flush(cluster.nodes[0])
-            writers = self._new_writers(PROTOCOLS)
+            writers = self._new_writers()
         if self.mode == PRIVATE:
-            writers += self._new_writers(("plain", "item"))
+            self._forget_old_processes()
         self._under_load(self._roll_back, writers)
         # So far a running peer could make up for whatever a data directory lacks.
         cluster.stop(signal.SIGTERM, *cluster.nodes)
@@ -113,10 +112,19 @@ class Run:
         self._start(self.old, upgraded)
         self.flushes.flush(other)
 
-    def _new_writers(self, protocols: tuple[str, ...]) -> list[Writer]:
+    def _forget_old_processes(self) -> None:
+        """Replaces a node by an empty one, and restarts the whole cluster. No process then has met one of the previous release."""
+        cluster, emptied = self.cluster, self.cluster.nodes[0]
+        cluster.stop(signal.SIGTERM, emptied)
+        shutil.rmtree(cluster.data(emptied))
+        self._start(self.new, emptied)
+        cluster.stop(signal.SIGTERM, *cluster.nodes)
+        self._start(self.new, *cluster.nodes)
+
+    def _new_writers(self) -> list[Writer]:
         """Writers of unused keys."""
         seed, first = str(self.cluster.setup.seed), len(self.writers)
-        self.writers += [Writer(first + it, self.cluster, seed, self.shared, protocols) for it in range(WRITERS)]
+        self.writers += [Writer(first + it, self.cluster, seed, self.shared) for it in range(WRITERS)]
         return self.writers[first:]
 
     def _under_load(self, steps: Callable[[], None], writers: list[Writer]) -> None:
@@ -141,6 +149,8 @@ class Run:
     def _start(self, binary: Path, *nodes: Node) -> None:
         self.journal.note(f"using {binary}")
         self.cluster.setup = replace(self.cluster.setup, violet=binary)
+        if self.mode == PRIVATE:
+            self.cluster.mode = replace(PRIVATE, flags=PRIVATE_OLD_FLAGS) if binary == self.old else PRIVATE
         self.cluster.start(*nodes)
         self.cluster.settle()
         self._check_started(nodes)
