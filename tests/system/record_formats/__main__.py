@@ -22,7 +22,7 @@ def record(release: Release, mode: Mode, port: int, archive: Path) -> None:
         with Cluster(release, mode, directory, port) as cluster:
             history = History(cluster)
             history.run()
-            lists_keys = release.has_command("scan") and cluster.client("scan", check=False).returncode == 0
+            lists_keys = cluster.client("scan", check=False).returncode == 0
             files = back_up(cluster) if mode.is_backed_up else []
             cluster.stop(mode.last_signal, *cluster.running())
         nodes = {cluster.name(node): cluster.settings(node) for node in history.members}
@@ -40,15 +40,10 @@ def pack(directory: Path, names: list[str], archive: Path) -> None:
 
 
 def back_up(cluster: Cluster) -> list[str]:
-    """Takes a dump and a snapshot if the release and the mode have them, and returns their names."""
-    names = []
-    if cluster.release.has_command("dump"):
-        (cluster.directory / "dump.jsonl").write_text(cluster.client("dump").stdout)
-        names.append("dump.jsonl")
-    if cluster.release.has_command("snapshot") and "backups" not in cluster.mode.settings:
-        cluster.client("snapshot", str(cluster.directory / "snapshot"))
-        names.append("snapshot")
-    return names
+    """Takes a dump and a snapshot, and returns their names."""
+    (cluster.directory / "dump.jsonl").write_text(cluster.client("dump").stdout)
+    cluster.client("snapshot", str(cluster.directory / "snapshot"))
+    return ["dump.jsonl", "snapshot"]
 
 
 def main() -> int:
@@ -66,9 +61,7 @@ def main() -> int:
 
     def attempt(mode: Mode) -> bool:
         archive = folder / f"{mode.name}.tar.xz"
-        if not all(map(release.has_setting, mode.needs)):
-            print(f"{archive}: the release lacks this mode")
-        elif archive.exists():
+        if archive.exists():
             print(f"{archive}: already recorded")
         else:
             try:

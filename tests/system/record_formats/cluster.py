@@ -1,8 +1,7 @@
-"""Runs the nodes of any release. It learns from `--help` what the release has."""
+"""Runs the nodes of one recording."""
 
 import functools
 import json
-import re
 import signal
 import subprocess
 import time
@@ -24,16 +23,7 @@ class Release:
 
     def __init__(self, violet: Path, client: Path) -> None:
         self.violet, self.client = violet, client
-        self.version = _output(violet, "--version").split()[1]
-
-    def has_setting(self, name: str) -> bool:
-        """Whether `serve` knows the setting. It may be hidden, so this asks for the flag itself."""
-        flag = f"--{name.replace('_', '-')}"
-        return f"unexpected argument '{flag}'" not in _output(self.violet, "serve", flag)
-
-    def has_command(self, name: str) -> bool:
-        """Whether violet-client has the command."""
-        return re.search(rf"^  {name} ", _output(self.client, "--help"), re.MULTILINE) is not None
+        self.version = subprocess.check_output([violet, "--version"], text=True).split()[1]
 
 
 class Cluster:
@@ -64,7 +54,7 @@ class Cluster:
         """A node's settings, without its addresses and paths. In a cluster, the second node has its own ID."""
         settings = {"memory_mib": 64, "durability": "buffered", **self.mode.settings}
         settings |= {"node_id": "second"} if node == 1 else {}
-        return {name.replace("_", "-"): str(it) for name, it in settings.items() if self.release.has_setting(name)}
+        return {name.replace("_", "-"): str(it) for name, it in settings.items()}
 
     def running(self) -> list[int]:
         """The nodes that were started and not stopped."""
@@ -85,8 +75,6 @@ class Cluster:
         """Waits until the running nodes are the live members, and no data is moving."""
 
         def is_settled() -> bool:
-            if not self.release.has_command("top"):
-                return all(self.client("members", node=it).stdout.split()[-1] == str(count) for it in self.running())
             top = json.loads(self.client("--json", "top", "--once", check=False).stdout.partition("\n")[0] or "{}")
             return bool(top.get("settled")) and top["members_alive"] == count
 
@@ -118,8 +106,3 @@ class Cluster:
     def stats(self, node: int) -> Any:
         """A node's statistics."""
         return json.loads(self.client("stats", node=node).stdout.partition(" ")[2])
-
-
-@functools.cache
-def _output(*command: Path | str) -> str:
-    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout

@@ -11,8 +11,6 @@ from .cluster import Cluster
 ALL_BYTES = bytes(range(256))
 #: The year 2200 in Unix milliseconds. A TTL of the command line lasts at most ten years, so this is loaded.
 FAR_EXPIRY = 7_258_118_400_000
-#: The largest value that fits a datagram.
-DATAGRAM_VALUE_BYTES = 59_000
 #: The exit status of violet-client for a missing key.
 NO_SUCH_KEY = 1
 #: Longer than receipts lag.
@@ -28,14 +26,11 @@ class History:
         self.members = list(range(self.mode.nodes))
         #: The entries of expected.json, by key.
         self.keys: dict[bytes, dict[str, object]] = {}
-        self._has_items = self.mode.item_bytes > 0 and cluster.release.has_command("incr")
+        self._has_items = self.mode.item_bytes > 0
 
     def run(self) -> None:
         """Writes before and after a clean restart, and leaves the cluster running."""
         self.cluster.start(*self.members)
-        # In late 0.1.0, a new cluster has no items.
-        if self._has_items and self.mode.name == "members" and self.cluster.release.version == "0.1.0":
-            self.cluster.client("activate")
         if self.mode.name == "items":
             self._wipe_out()
         if self.mode.name == "cache":
@@ -116,12 +111,10 @@ class History:
         """One member leaves, one is forgotten, and one misses the last writes. Only that one's directory is kept."""
         cluster, (stale, dead, leaving) = self.cluster, self.members[2:]
         self.members = self.members[:3]
-        for node in [leaving] if cluster.release.has_command("forget") else [leaving, dead]:
-            cluster.client("leave", node=node)
-            cluster.stop(None, node)
-            cluster.settle()
-        if dead in cluster.running():
-            self._forget(dead)
+        cluster.client("leave", node=leaving)
+        cluster.stop(None, leaving)
+        cluster.settle()
+        self._forget(dead)
         time.sleep(REPLICATED_SECONDS)
         cluster.kill(stale)
         time.sleep(REPLICATED_SECONDS)
@@ -141,20 +134,15 @@ class History:
         wait_for("`forget`", lambda: cluster.client("forget", cluster.address(node), check=False).returncode == 0)
         cluster.settle()
 
-        def retained() -> list[int | None]:
-            return [cluster.stats(it)["memory"].get("retained_tombstones") for it in cluster.running()]
+        def retained() -> list[int]:
+            return [cluster.stats(it)["memory"]["retained_tombstones"] for it in cluster.running()]
 
         wait_for("retained tombstones", lambda: set(retained()) != {0}, every=1)
 
     def _put(self, key: bytes, unit: bytes, repeat: int = 1, version: int = 0) -> None:
         value, file = unit * repeat, self.cluster.directory / "value"
-        # A command line without `set` has no streams, and can only load a large value.
-        if len(value) > DATAGRAM_VALUE_BYTES and not self.cluster.release.has_command("set"):
-            line = {"key_hex": key.hex(), "value_hex": value.hex(), "version": version}
-            self.cluster.client("load", "--replace", stdin=json.dumps(line))
-        else:
-            file.write_bytes(value)
-            self.cluster.client("put", "--key-hex", key.hex(), "--file", str(file), f"--version={version}")
+        file.write_bytes(value)
+        self.cluster.client("put", "--key-hex", key.hex(), "--file", str(file), f"--version={version}")
         self._expect(key, value_hex=unit.hex(), repeat=repeat, version=version)
 
     def _remove(self, key: bytes) -> None:

@@ -9,9 +9,6 @@ class Mode:
     """A cluster and the way in which it ends."""
 
     name: str
-    #: A release that lacks one of these settings lacks the mode.
-    needs: tuple[str, ...]
-    #: Those that a release lacks are left out.
     settings: dict[str, object] = field(default_factory=dict)
     nodes: int = 1
     last_signal: Signals = SIGTERM
@@ -26,12 +23,11 @@ RAMCLOUD: dict[str, object] = {"replicas": 1, "backups": 2, "durability": "sync"
 CHURN: dict[str, object] = {"hint_keep_s": 10, "forget_after_ms": 600_000}
 
 MODES = (
-    Mode("plain", (), {"format": 1}, last_signal=SIGKILL, item_bytes=0, is_backed_up=True),
-    Mode("items", ("format",), {"format": 2}, item_bytes=1 << 20, is_backed_up=True),
-    Mode("disk", ("values",), {"format": 2, "values": "disk"}, last_signal=SIGKILL, item_bytes=1 << 20),
-    Mode("cache", ("when_full",), {"when_full": "evict", "memory_mib": 32}),
-    Mode("strict", ("consistency",), STRICT, nodes=3, last_signal=SIGKILL, is_backed_up=True),
-    Mode("ramcloud", ("backups",), RAMCLOUD, nodes=3, item_bytes=59_000, is_backed_up=True),
-    # The first log format served only single nodes. Releases with this setting have clusters with data.
-    Mode("members", ("await_members_s",), CHURN, nodes=5),
+    Mode("plain", last_signal=SIGKILL, item_bytes=0, is_backed_up=True),
+    Mode("items", item_bytes=1 << 20, is_backed_up=True),
+    Mode("disk", {"values": "disk"}, last_signal=SIGKILL, item_bytes=1 << 20),
+    Mode("cache", {"when_full": "evict", "memory_mib": 32}),
+    Mode("strict", STRICT, nodes=3, last_signal=SIGKILL, is_backed_up=True),
+    Mode("ramcloud", RAMCLOUD, nodes=3, item_bytes=59_000, is_backed_up=True),
+    Mode("members", CHURN, nodes=5),
 )
