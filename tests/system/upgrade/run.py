@@ -113,7 +113,7 @@ class Run:
         self.flushes.flush(other)
 
     def _forget_old_processes(self) -> None:
-        """Replaces a node by an empty one, and restarts the whole cluster. No process then has met one of the previous release."""
+        """Empties a node, and restarts the whole cluster, so that no process has met the previous release."""
         cluster, emptied = self.cluster, self.cluster.nodes[0]
         cluster.stop(signal.SIGTERM, emptied)
         shutil.rmtree(cluster.data(emptied))
