@@ -159,7 +159,7 @@ fn is_secret_visible(mode: &[(&str, &str)], bugs: Bugs) -> bool {
 
 #[test]
 fn an_encrypting_client_reveals_nothing() {
-    for mode in [&[][..], &[("fan-out", "all")], &[("reply-mode", "proxy")], &[("format", "1")]] {
+    for mode in [&[][..], &[("fan-out", "all")], &[("reply-mode", "proxy")]] {
         assert!(!is_secret_visible(mode, Bugs::default()), "{mode:?}");
     }
     assert!(is_secret_visible(&[], Bugs { replies_are_not_encrypted: true, ..Bugs::default() }));

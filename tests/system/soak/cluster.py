@@ -81,7 +81,7 @@ class Cluster:
                 data=self.data(node),
                 cluster_key_file=self.cluster_key,
                 memory_mib=self.mode.memory_mib,
-                memcached=f"{node.host}:{node.port + 1}" if self.mode.has_memcached else "",
+                memcached=f"{node.host}:{node.port + 1}",
             )
             command += self.mode.flags.split()
             self.processes[node.name] = Process(node.name, command, self.directory / f"{node.name}.log")

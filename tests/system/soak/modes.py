@@ -14,7 +14,6 @@ class Mode(Promises):
     memory_mib: int = 64
     survives_kill_all: bool = False
     has_snapshots: bool = True
-    has_memcached: bool = True
     value_bytes_max: int = 1 << 20
     in_doubt_seconds: float = field(default=30, kw_only=True)
 

@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// How a cluster was founded, in the order of the IDs: in a merge, the earlier variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Founded {
-    /// With `format=1`, or before there were scans. Its key names stay private under `scan=auto`.
+    /// By an earlier release, on request or before there were scans. Its key names stay private under `scan=auto`.
     Private,
     /// By a quorum of empty nodes.
     Scannable,
