@@ -6,16 +6,14 @@
 //!
 //! Invariant: a copy notes a load before it stores a value from a copy that knows of the load, or takes a receipt for that copy.
 
-use super::report::encode;
 use super::{ReceiptReport, ReceiptState, Receipts};
 use serde::{Deserialize, Serialize};
 use violet_store::log::Entry;
+use violet_store::storage::annex::Annex;
 use violet_store::storage::running_checksum::Checkpoint;
 use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Starts the log entry like an [annex](super::annex_of) of another kind.
-const PREFIX: [u8; 3] = [3, 0, 2];
 /// Keeps a log entry far below its limit.
 const PARTITIONS_PER_ENTRY: usize = 256;
 const BITS_PER_KEY: usize = 4;
@@ -85,11 +83,6 @@ impl Loads {
             any_key_until: Checkpoint(any_key_until as u32),
             keys: u128::from(high) << 64 | u128::from(low),
         }
-    }
-
-    /// The loads by partition in the body of an [`Entry::Receipts`].
-    pub(super) fn in_note(note: &[u8]) -> Vec<(u16, Self)> {
-        note.strip_prefix(&PREFIX).and_then(|body| postcard::from_bytes(body).ok()).unwrap_or_default()
     }
 }
 
@@ -176,7 +169,7 @@ impl Receipts {
         let loads = partitions.map(|partition| (partition, state.loads[usize::from(partition)]));
         let loads: Vec<_> = loads.filter(|(_, loads)| *loads != Loads::NONE).collect();
         for chunk in loads.chunks(PARTITIONS_PER_ENTRY) {
-            self.journal.note(&Entry::Receipts { note: &encode(&chunk, PREFIX.to_vec()) });
+            self.journal.note(&Entry::Receipts { note: &Annex::Loads.encode(&chunk) });
         }
     }
 

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use violet_base::peer::PartitionSet;
 use violet_store::log::Entry;
+use violet_store::storage::annex::Annex;
 use violet_store::storage::running_checksum::Checkpoint;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -46,16 +47,6 @@ pub fn salvage_note() -> Vec<u8> {
     encode(&Note::Salvaged, Vec::new())
 }
 
-/// Marks an annex: an empty [`Note::Raised`], then a nonzero byte that cannot be padding.
-const ANNEX_PREFIX: [u8; 3] = [3, 0, 1];
-
-/// The bytes that [`Receipts::log_annex`] has put into an entry, with the entry's padding.
-#[must_use]
-pub fn annex_of<'a>(entry: &Entry<'a>) -> Option<&'a [u8]> {
-    let Entry::Receipts { note } = *entry else { return None };
-    note.strip_prefix(&ANNEX_PREFIX)
-}
-
 /// The receipts and lineages rebuilt from the log entries replayed so far.
 #[derive(Debug, Default)]
 pub struct ReplayedReceipts {
@@ -78,7 +69,7 @@ impl ReplayedReceipts {
     /// Applies an entry, if it concerns receipts.
     pub fn learn(&mut self, entry: &Entry<'_>) {
         if let Entry::Receipts { note } = *entry {
-            self.loads.extend(Loads::in_note(note));
+            self.loads.extend(Annex::Loads.decode::<Vec<(u16, Loads)>>(entry).unwrap_or_default());
             match postcard::from_bytes(note) {
                 Ok(note) => self.apply(note),
                 Err(_) => *self = Self::default(),
@@ -265,9 +256,9 @@ impl Receipts {
     }
 
     /// Logs state in an annex.
-    pub(crate) fn log_annex(&self, state: &impl Serialize) {
+    pub(crate) fn log_annex(&self, annex: Annex, state: &impl Serialize) {
         if self.journal.keeps_data() {
-            self.journal.note(&Entry::Receipts { note: &encode(state, ANNEX_PREFIX.to_vec()) });
+            self.journal.note(&Entry::Receipts { note: &annex.encode(state) });
         }
     }
 
@@ -284,7 +275,8 @@ mod tests {
 
     #[test]
     fn an_annex_reads_as_a_note_that_changes_nothing() {
-        let note = encode(&"annex", ANNEX_PREFIX.to_vec());
-        assert!(matches!(postcard::from_bytes(&note), Ok(Note::Raised(table)) if table.0.is_empty()));
+        for note in Annex::ALL.map(|annex| annex.encode(&"state")) {
+            assert!(matches!(postcard::from_bytes(&note), Ok(Note::Raised(table)) if table.0.is_empty()));
+        }
     }
 }
