@@ -102,9 +102,9 @@ impl Merging {
 
     /// Continues from the state of the previous process. At another address this node is no founder that its seeds could know.
     pub(super) fn recall(&mut self, persisted: &PersistedState, address: SocketAddr) {
-        let stored = persisted.identity.as_ref().map(|identity| identity.name);
+        let stored = persisted.identity.as_ref().map(|identity| identity.me);
         self.started_empty = false;
-        self.founded_by = stored.filter(|name| name.address == address).map_or(0, |name| name.generation);
+        self.founded_by = stored.filter(|me| me.address == address).map_or(0, |me| me.founded_by);
         self.former_cluster = persisted.extension.as_ref().map_or(0, |extension| extension.former_cluster);
     }
 

@@ -89,7 +89,7 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
         state.me = former.id;
         state.identity = Some(StoredIdentity {
             counted: None,
-            name: former,
+            me: former.into(),
             directory: 1,
             mode,
             separate_cluster: String::new(),

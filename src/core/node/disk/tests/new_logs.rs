@@ -13,7 +13,7 @@ fn has_data_after(workload: impl Fn(&Node)) -> [bool; 2] {
     // What 0.6.0 stores at the second start of a node that has never joined.
     let identity = StoredIdentity {
         counted: None,
-        name: Name::at(Config::default().listen, 0),
+        me: Name::at(Config::default().listen, 0).into(),
         directory: 1,
         mode: Default::default(),
         separate_cluster: String::new(),
