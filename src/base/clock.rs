@@ -26,8 +26,6 @@ const STEPS_MAX: usize = 64;
 const STEP_MIN: i64 = 50_000_000;
 /// A change of the system clock below this many nanoseconds may be an error of measurement, and is ignored.
 const SYSTEM_STEP_MIN: u64 = 100_000_000;
-/// Distinguishes the two writers of a process. The low half of a writer can mark a tombstone of an expiry.
-const UNORDERED_BIT: u64 = 1 << 32;
 
 /// Assigns versions: later than cluster time and than every version seen, and never the same twice.
 #[derive(Debug, Default)]
@@ -125,7 +123,7 @@ impl HybridClock {
     /// The next version for a write that this node may store without leading its partition. It has a writer of its own.
     #[must_use]
     pub fn next_unordered(&self, now: Instant) -> Version {
-        Version { writer: self.writer ^ UNORDERED_BIT, ..self.next(now) }
+        self.next(now).unordered()
     }
 
     /// Whether a version comes from this process's [`Self::next`] or [`Self::reserve`].

@@ -14,7 +14,7 @@ pub mod siblings;
 mod tombstone;
 
 pub use cold::ColdValue;
-pub use tombstone::{Tombstone, expiry_of};
+pub use tombstone::Tombstone;
 
 use crate::log::SegmentBytes;
 use digest::Digest;

@@ -1,6 +1,6 @@
 //! Expiry of items: hides them from reads at once, and deletes them in bounded steps.
 //!
-//! In the default mode each replica replaces an expired item by the [same tombstone](expiry_of). Their digests therefore
+//! In the default mode each replica replaces an expired item by the [same tombstone](violet_base::ids::Version::expiry). Their digests therefore
 //! converge, and no older value returns. In strict mode the head of the chain deletes it instead.
 //!
 //! Invariant: a scan holds no lock between pages, so any number of threads may run one.
@@ -12,7 +12,7 @@
 use super::Replica;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use violet_base::ids::Version;
-use violet_store::storage::{Expired, Intent, Meta, PageId, Record, Written, expiry_of};
+use violet_store::storage::{Expired, Intent, Meta, PageId, Record, Written};
 use violet_wire::Key;
 
 /// The most pages that one scan visits: a few milliseconds.
@@ -173,7 +173,7 @@ impl Replica {
         let is_first = if self.gc.collects_expiry(version.time) {
             self.purge(partition, key, version)
         } else {
-            let tombstone = Record { version: expiry_of(version), ..Record::default() };
+            let tombstone = Record { version: version.expiry(), ..Record::default() };
             // A sibling set that has replaced the item meanwhile must not be merged with it.
             let mut is_unchanged =
                 |meta: Option<Meta>| (meta?.version == version).then_some(tombstone.version);

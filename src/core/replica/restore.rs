@@ -24,8 +24,6 @@ use violet_store::log::{Entry, Log, Replay, ReplayError, ReplayProgress, Segment
 use violet_store::storage::digest::ALL_LEAVES;
 use violet_store::storage::{Logged, Tombstone};
 
-/// The greatest possible version.
-const LATEST: Version = Version { time: u64::MAX, writer: u64::MAX };
 /// About 20 ms of CPU time. Heartbeats are sent between windows, and other members must get them from a starved node too.
 const WINDOW_ENTRIES_MAX: usize = 16_384;
 /// The window of a full node, which bounds how far reordering can overshoot the memory limit.
@@ -246,7 +244,7 @@ impl Replica {
                     keys.push(*key);
                 }
             });
-            keys.iter().for_each(|key| _ = self.engine.undo(held, key, LATEST));
+            keys.iter().for_each(|key| _ = self.engine.undo(held, key, Version::MAX));
         }
     }
 

@@ -3,7 +3,7 @@
 use super::Replica;
 use violet_base::ids::Form;
 use violet_store::storage::siblings::Siblings;
-use violet_store::storage::{ColdValue, Meta, Record, expiry_of};
+use violet_store::storage::{ColdValue, Meta, Record};
 use violet_wire::Key;
 use violet_wire::bulk::item::Item;
 
@@ -95,7 +95,7 @@ impl Replica {
         match found {
             Some(meta) if self.is_evicted(meta) => *found = None,
             Some(meta) if self.expiry.has_expired(meta) && self.expiry.hides => {
-                *meta = Meta::of_tombstone(expiry_of(meta.version));
+                *meta = Meta::of_tombstone(meta.version.expiry());
             }
             Some(_) | None => {}
         }

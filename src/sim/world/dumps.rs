@@ -192,7 +192,7 @@ impl World {
                 match self.read_records(&record.name, via)?.pop_last() {
                     Some((held, _)) if version.time < held.time => continue,
                     None if self.is_absence_proven(record.partition, via)? => {
-                        version = Version { time: collected_until + 1, writer: version.time };
+                        version = version.rebased(collected_until + 1);
                     }
                     Some(_) | None => {}
                 }

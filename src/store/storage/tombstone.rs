@@ -3,9 +3,6 @@
 
 use violet_base::ids::Version;
 
-/// These bits are set in the writer of an expiry tombstone. Other writers are random, so one process in 2^32 has them too.
-const EXPIRY_MARK: u64 = u32::MAX as u64;
-
 /// The kind of a tombstone, which decides when it may be collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tombstone {
@@ -28,17 +25,6 @@ impl Tombstone {
     /// The kind with which a tombstone of this version starts.
     #[must_use]
     pub fn of(version: Version) -> Self {
-        // The highest writer belongs to the tombstone of a rollback.
-        if version.writer & EXPIRY_MARK == EXPIRY_MARK && version.writer != u64::MAX {
-            Self::Expiry
-        } else {
-            Self::Delete
-        }
+        if version.is_expiry() { Self::Expiry } else { Self::Delete }
     }
-}
-
-/// The version of the tombstone that replaces an expired item. It is older than any write that supersedes the item.
-#[must_use]
-pub fn expiry_of(item: Version) -> Version {
-    Version { writer: item.writer.saturating_add(1) | EXPIRY_MARK, ..item }
 }

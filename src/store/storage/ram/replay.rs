@@ -83,7 +83,7 @@ fn apply(
             let record = Record { version, value, form, request };
             return store(shard, key, &record) != Written::NoSpace;
         }
-        Entry::Gone { ref key } => _ = shard.undo(place, key, Version { time: u64::MAX, writer: u64::MAX }),
+        Entry::Gone { ref key } => _ = shard.undo(place, key, Version::MAX),
         Entry::Forgotten { partition, .. } => {
             shard.forget(place.slot, partition);
             while shard.free_doomed(FREED_MAX) == FREED_MAX {}

@@ -26,8 +26,6 @@ const _: () = assert!(WINDOW_NANOS < AHEAD_NANOS_MAX);
 /// versions would pass for rebased.
 pub const STEP_NANOS: u64 = 1 << 28;
 const _: () = assert!(WINDOW_NANOS < STEP_NANOS);
-/// The largest offset added to a version's writer: expiry adds up to 2^32, and an edited line adds its line number.
-const WRITER_ADDEND_MAX: u64 = 1 << 32;
 
 /// The time up to which some node has dropped all records; 0 if none has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,17 +49,20 @@ impl Floor {
         if self.0 == 0 { 0 } else { self.0.saturating_add(WINDOW_NANOS) }
     }
 
-    /// The version under which to store a record. If it is rebased, its original time becomes the writer.
+    /// The version under which to store a record.
     pub fn rebase(self, key: &Key, version: Version) -> Version {
         if self.window_end() < version.time || self.is_rebased(key, version) {
             return version;
         }
-        Version { time: self.rebased_time(key, version.time), writer: version.time }
+        version.rebased(self.rebased_time(key, version.time))
     }
 
     /// The version before it was rebased on this floor, without its writer.
     pub fn original(self, key: &Key, version: Version) -> Version {
-        if self.is_rebased(key, version) { Version { time: version.writer, writer: 0 } } else { version }
+        if !self.is_rebased(key, version) {
+            return version;
+        }
+        Version { time: *version.original_times().end(), ..Version::default() }
     }
 
     /// Whether `held` is newer than `written`, and a node may not see that once `written` is rebased.
@@ -69,10 +70,10 @@ impl Floor {
         self.original(key, written) < held && held.time <= self.window_end() && !self.is_rebased(key, held)
     }
 
-    fn is_rebased(self, key: &Key, Version { time, writer }: Version) -> bool {
-        let earliest = writer.saturating_sub(WRITER_ADDEND_MAX);
+    fn is_rebased(self, key: &Key, version: Version) -> bool {
+        let (earliest, latest) = version.original_times().into_inner();
         earliest <= self.window_end()
-            && (self.rebased_time(key, earliest)..=self.rebased_time(key, writer)).contains(&time)
+            && (self.rebased_time(key, earliest)..=self.rebased_time(key, latest)).contains(&version.time)
     }
 
     fn rebased_time(self, key: &Key, time: u64) -> u64 {
@@ -138,7 +139,7 @@ mod tests {
         let (key, old) = (key(1), at(FLOOR.0 - 9));
         let rebased = FLOOR.rebase(&key, old);
         for written in [old, rebased] {
-            let edited = Version { writer: rebased.writer + 5_000, ..rebased };
+            let edited = rebased.raised(5_000);
             let held = [at(FLOOR.0), at(FLOOR.0 + 1), at(FLOOR.0 - 10), rebased, edited];
             assert_eq!(
                 held.map(|held| FLOOR.masks_newer(&key, written, held)),

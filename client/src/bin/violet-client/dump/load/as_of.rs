@@ -17,10 +17,7 @@ use violet_client::members::Version;
 use violet_client::members::import::{NodeStatus, TombstoneGaps};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-/// Keeps a writer ID from passing for the original time of a [rebased](crate::dump::floor) version.
-const WRITER_MIN: u64 = 1 << 63;
-/// `violet-export` gives its lines this writer, and a time that precedes their read by [`EXPORT_SKEW_NANOS`].
-const EXPORTER: u64 = 1 << 63;
+/// `violet-export` gives a line a time that precedes its read by this much.
 const EXPORT_SKEW_NANOS: u64 = NANOS_PER_SECOND;
 /// The time that a node reports is that of its last tick, so a moment that has just passed can seem to be in the future.
 const TICK_WAIT: Duration = Duration::from_millis(100);
@@ -48,15 +45,15 @@ impl AsOf {
         })
     }
 
-    /// The version for a line. Its writer lets the later line or load of a key win.
+    /// The version for a line. The later line or load of a key wins.
     pub fn version(self, versions: &Versions, line: u64) -> Version {
-        Version { time: self.0, writer: WRITER_MIN | versions.time.saturating_add(line) }
+        Version::dated(self.0, versions.time.saturating_add(line))
     }
 
     /// Refuses a line that was exported before the moment, because a delete in between would lose against it.
     pub fn check_line(self, written: Option<Version>) -> Result<(), String> {
         match written {
-            Some(Version { time, writer: EXPORTER }) if time.saturating_add(EXPORT_SKEW_NANOS) < self.0 => {
+            Some(written) if written.is_exported() && written.time.saturating_add(EXPORT_SKEW_NANOS) < self.0 => {
                 Err("it was exported before --as-of, so deleted keys could come back; use a moment before the export began".into())
             }
             _ => Ok(()),

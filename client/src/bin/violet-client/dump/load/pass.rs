@@ -67,8 +67,7 @@ impl Entry {
         if !self.has_expired {
             return copied;
         }
-        let version = Version { writer: version.writer.saturating_add(1), ..version };
-        Copied { version, value: None, is_set: false, ..copied }
+        Copied { version: version.raised(1), value: None, is_set: false, ..copied }
     }
 
     /// Makes the timestamps inside a sibling set match its version.
@@ -307,9 +306,7 @@ impl<'a, 'c> Pass<'a, 'c> {
         self.count(done)?;
         // An edited line has the timestamp of the original but another value. It needs a version of its own, because digests
         // cover only versions. Adding the line number lets the last such line win.
-        let edited = ties.iter().map(|(entry, _)| {
-            entry.copied(Version { writer: entry.version.writer.saturating_add(entry.line), ..entry.version })
-        });
+        let edited = ties.iter().map(|(entry, _)| entry.copied(entry.version.raised(entry.line)));
         let outcomes = replicate::write(self.cluster, &Vec::from_iter(edited))?.outcomes;
         self.count(ties.into_iter().map(|(entry, _)| entry).zip(outcomes))
     }

@@ -179,9 +179,7 @@ impl LogController {
                 };
                 return store(false) || (may_use_reserve && store(true));
             }
-            Entry::Gone { key } => {
-                replica.forget_record(partition, &key, Version { time: u64::MAX, writer: u64::MAX })
-            }
+            Entry::Gone { key } => replica.forget_record(partition, &key, Version::MAX),
             Entry::Forgotten { .. } => replica.forget_partition(partition),
             Entry::Done { request, .. } if is_recent && request.short() == RESET => {
                 self.dedup.reset_completions(now, partition, &mut slot.completions)
