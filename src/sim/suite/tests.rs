@@ -139,11 +139,6 @@ fn what_is_on_disks_outlives_power_cuts() {
 }
 
 #[test]
-fn a_snapshot_that_lacks_buffered_writes_is_found() {
-    check_is_found(Bugs { pins_skip_buffered_entries: true, ..Bugs::default() }, FaultProfile::Power, 80);
-}
-
-#[test]
 fn overburdened_nodes_tell_nothing_old() {
     check(FaultProfile::Busy, 16);
 }

@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: usize = 80;
 pub enum LoadMode {
     /// Records keep their versions, but a deleted key is stored just above the collected tombstones.
     Default,
-    /// The default of a 0.7.0 client: all records keep their versions.
+    /// All records keep their versions, as those of the default do if a key's absence is not proven.
     Unrebased,
     /// Keys without a value get a new write.
     Missing,

@@ -1,6 +1,6 @@
 //! Clusters with `backups`: a recovery, the data tools, and restarts of all nodes.
 
-use super::snapshots::scratch;
+use super::snapshots::{scratch, sorted};
 use super::strict::fill;
 use super::{Nodes, Process, finish, lines, wait_until};
 use rustix::process::Signal;
@@ -24,7 +24,10 @@ fn keys_survive_a_crash_and_a_clean_stop_but_a_crash_of_all_nodes_needs_the_oper
     nodes.processes.pop();
     nodes.spawn();
     let (_directory, path) = scratch();
-    nodes.check(&format!("snapshot {path}"), "", 4, "use 'dump' instead");
+    let (_backups, snapshot) = scratch();
+    nodes.check(&format!("snapshot {snapshot}"), "", 0, "");
+    let stored = nodes.check(&format!("dump --snapshot {snapshot}"), "", 0, "");
+    assert_eq!(sorted(&stored), sorted(&nodes.dump()));
     nodes.check("replicas 2", "", 4, "keeps one replica");
 
     nodes.stop_all(Signal::TERM);

@@ -11,7 +11,7 @@ names its key and write. At the end the clients read every key through every nod
 - An item must be gone 0.1 s after it expires, and not before. Late expiry is not checked from a node's start until the
   cluster settles.
 - A counter must rise, never repeat, and not exceed the number of attempts.
-- A snapshot must hold each key's state when it began, or a later one. With `backups`, a dump is checked instead.
+- A snapshot must hold each key's state when it began, or a later one.
 - No request may be refused. Timeouts and overload are only counted.
 
 After each fault the cluster must settle within 120 s. At the start and the end, all nodes restart under load. Network

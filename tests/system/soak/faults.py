@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterator
 
 from harness.checker import Violation
-from harness.launcher import Failed
 
 from .cluster import Cluster, Node
 from .load import Writer
@@ -18,11 +17,8 @@ from .modes import Mode
 SPARED = 2
 # Longer than failure detection plus forget-after-ms, so that the others evict the node.
 OUTAGE_SECONDS = 18
-
-
-def repeating(mode: Mode) -> list[str]:
-    """The faults of one round."""
-    return ["kill", "outage", "move", "join", "leave", "snapshot" if mode.has_snapshots else "dump"]
+# The faults of one round.
+REPEATING = ("kill", "outage", "move", "join", "leave", "snapshot")
 
 
 def full_restart(mode: Mode) -> str:
@@ -30,11 +26,11 @@ def full_restart(mode: Mode) -> str:
     return "kill_all" if mode.survives_kill_all else "stop_all"
 
 
-def schedule(mode: Mode, seed: str) -> Iterator[str]:
+def schedule(seed: str) -> Iterator[str]:
     """Rounds of all repeating faults in random order. The join precedes the leave."""
     order = random.Random(seed)
     while True:
-        faults = order.sample(repeating(mode), len(repeating(mode)))
+        faults = order.sample(REPEATING, len(REPEATING))
         if faults.index("join") < faults.index("leave"):
             yield from faults
 
@@ -92,13 +88,6 @@ class Faults:
         if self._check_backup(["snapshot", str(path)], ["dump", "--snapshot", str(path)]):
             shutil.rmtree(path)
 
-    def dump(self) -> None:
-        """Confirms that the mode refuses snapshots, and checks a dump, which has the same promise in strict mode."""
-        refusal = self.cluster.client("snapshot", str(self.cluster.directory / "snapshot"), check=False)
-        if refusal.returncode in (0, 2):
-            raise Failed(f"snapshot was not refused: status {refusal.returncode}: {refusal.stderr.strip()}")
-        self._check_backup(["dump"])
-
     def _victim(self) -> Node:
         return self.random.choice(self.cluster.nodes[SPARED:])
 
@@ -112,14 +101,14 @@ class Faults:
         self.cluster.stop(how, *self.cluster.nodes)
         self.cluster.start(*self.random.sample(self.cluster.nodes, len(self.cluster.nodes)))
 
-    def _check_backup(self, take: list[str], read: list[str] | None = None) -> bool:
+    def _check_backup(self, take: list[str], read: list[str]) -> bool:
         """Returns whether a backup holds what was acknowledged before it began, and nothing else."""
         floors = {counter: counter.floor for counter in self.counters}
         for register in self.registers:
             register.begin_snapshot()
-        output = self.cluster.client(*take).stdout
+        self.cluster.client(*take)
         end = time.monotonic()
-        records = map(json.loads, (self.cluster.client(*read).stdout if read else output).splitlines())
+        records = map(json.loads, self.cluster.client(*read).stdout.splitlines())
         values = {
             record["key"]: record["value"].encode() if "value" in record else bytes.fromhex(record["value_hex"])
             for record in records

@@ -13,7 +13,6 @@ class Mode(Promises):
     flags: str
     memory_mib: int = 64
     survives_kill_all: bool = False
-    has_snapshots: bool = True
     value_bytes_max: int = 1 << 20
     in_doubt_seconds: float = field(default=30, kw_only=True)
 
@@ -24,5 +23,5 @@ MODES = (
     Mode("cache", "--when-full evict --durability buffered", memory_mib=32, evicts=True),
     Mode("strict", "--consistency strict --durability buffered", linearizable=True),
     Mode("strict-sync", "--consistency strict --durability sync", linearizable=True, survives_kill_all=True),
-    Mode("backups", "--replicas 1 --backups 2", linearizable=True, has_snapshots=False, value_bytes_max=59_000),
+    Mode("backups", "--replicas 1 --backups 2", linearizable=True, value_bytes_max=59_000),
 )

@@ -37,7 +37,7 @@ class Result:
 
 def gaps(result: Result, mode: Mode, rate: int) -> list[str]:
     """The reasons why a run has shown too little to pass."""
-    skipped = [name for name in (*faults.repeating(mode), faults.full_restart(mode)) if name not in result.faults]
+    skipped = [name for name in (*faults.REPEATING, faults.full_restart(mode)) if name not in result.faults]
     unseen = [kind.name for kind in KINDS if not result.counts.get(f"{kind.name} hits")]
     is_warm = bool(result.samples) and all(map(resources.is_warm, result.samples.values()))
     if not result.seconds:

@@ -61,7 +61,7 @@ class Run:
         time.sleep(PAUSE_SECONDS)
         self._inject(faults.full_restart(self.mode))
         sampler = self._spawn(self._sample, start)
-        for fault in faults.schedule(self.mode, self.seed):
+        for fault in faults.schedule(self.seed):
             if time.monotonic() - start >= cluster.setup.minutes * 60:
                 break
             self._inject(fault)
@@ -120,8 +120,6 @@ class Run:
         for log in sorted(self.cluster.directory.glob("node-*.log")):
             if "panic" in log.read_text(errors="replace"):
                 self.journal.fail(f"{log.name} reports a panic")
-        if not self.mode.has_snapshots:
-            result.notes.append("snapshot: not supported in this mode; dump is checked instead")
         if not self.mode.survives_kill_all:
             result.notes.append("kill -9 of all nodes: not supported in this mode without loss; SIGTERM is used")
         result.doubts += gaps(result, self.mode, REQUESTS_PER_SECOND)

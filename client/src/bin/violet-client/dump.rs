@@ -30,7 +30,7 @@ use violet_client::AccessKey;
 use violet_client::members::key;
 use violet_client::members::line::Credential;
 
-/// A node accepts this many bulk connections from clients.
+/// Each thread has its own connection to a node, which accepts 24 from clients.
 const THREADS: usize = 4;
 
 /// Which keys to dump, and how.

@@ -11,7 +11,6 @@ use std::net::SocketAddr;
 use super::fields::{Reader, push_u64};
 use super::import::{NodeStatus, Outcome};
 use super::questions::{Copied, each_record};
-use super::snapshot::Ask;
 
 const LINKS: u8 = 19;
 const IMPORT: u8 = 20;
@@ -19,6 +18,9 @@ const IMPORT: u8 = 20;
 pub const STATUS_MARK: u8 = 1;
 /// Most partitions in one request for links, and most records in one import, so that the response fits into a frame.
 pub const ITEMS_MAX: usize = 8_192;
+
+/// Sends a bulk request to a member and returns the response.
+pub type Ask<'a> = &'a mut dyn FnMut(SocketAddr, &[u8]) -> io::Result<Vec<u8>>;
 
 /// Whether a response to [`STATUS`](super::import::STATUS) comes from a node with `consistency=strict`.
 #[must_use]
@@ -131,6 +133,7 @@ impl Chains {
             }
         }
         chains.by_partition.retain(|partition, _| !ambiguous.contains(partition));
+        chains.members.retain(|partition, _| !ambiguous.contains(partition));
         chains
     }
 
@@ -147,9 +150,10 @@ impl Chains {
         })
     }
 
-    /// The member of a partition's chain that is closest to the tail and not in `except`.
-    pub(super) fn last_member(&self, partition: u16, except: &[SocketAddr]) -> Option<SocketAddr> {
-        self.members.get(&partition)?.iter().copied().rfind(|member| !except.contains(member))
+    /// The members of a partition's chain, from head to tail; none if no chain was found.
+    #[must_use]
+    pub fn members(&self, partition: u16) -> &[SocketAddr] {
+        self.members.get(&partition).map_or(&[], Vec::as_slice)
     }
 
     /// Checks that a partition still has the chain that was found earlier, so that its tail was the tail throughout.

@@ -4,6 +4,7 @@ use super::{Host, State, keeper};
 use crate::disk::Disk;
 use std::net::SocketAddr;
 use violet_base::config::{Config, Setting};
+use violet_base::ids::MemberId;
 use violet_base::time::Instant;
 
 impl Host {
@@ -25,13 +26,13 @@ impl Host {
         self.backup = self.disk.clone();
     }
 
-    /// Answers a request of `violet-client snapshot`; `None` if no process runs or the request is invalid.
+    /// Answers a request of `violet-client snapshot` at once; `None` if no process runs or it refuses.
     #[must_use]
     pub fn answer_snapshot(&self, request: &[u8]) -> Option<Vec<u8>> {
         let node = &self.process.as_ref().filter(|_| self.state == State::Up)?.node;
         let mut read = |slot, at, bytes: &mut [u8]| self.disk.read_at(slot, at, bytes);
         let mut response = Vec::new();
-        node.bulk.answer_snapshot(request, &mut read, &mut response).then_some(response)
+        node.bulk.answer_bulk(MemberId::PROGRAM, request, &mut read, &mut response).then_some(response)
     }
 
     /// Kills the process and puts the last backup in place of the disk.

@@ -10,7 +10,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use super::{AsOf, Job, check_storable};
 use crate::dump::cluster::Cluster;
-use crate::dump::connection::Trust;
+use crate::dump::copies::Trust;
 use crate::dump::expiry::ExpiryClock;
 use crate::dump::floor::Floor;
 use crate::dump::progress::{Progress, grouped, say};

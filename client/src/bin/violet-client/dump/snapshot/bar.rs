@@ -9,7 +9,7 @@ const LINE_COLUMNS: usize = 56;
 /// One line that is redrawn in place, and erased when this is dropped.
 pub struct Bar {
     is_visible: bool,
-    shown: Option<(&'static str, usize)>,
+    shown: Option<usize>,
 }
 
 impl Bar {
@@ -18,10 +18,10 @@ impl Bar {
     }
 
     /// Redraws the bar if its text has changed.
-    pub fn show(&mut self, label: &'static str, fraction: f64) {
+    pub fn show(&mut self, fraction: f64) {
         let percent = ((fraction * 100.0) as usize).min(100);
-        if self.is_visible && self.shown.replace((label, percent)) != Some((label, percent)) {
-            draw(&line(label, percent));
+        if self.is_visible && self.shown.replace(percent) != Some(percent) {
+            draw(&line(percent));
         }
     }
 }
@@ -34,8 +34,8 @@ impl Drop for Bar {
     }
 }
 
-fn line(label: &str, percent: usize) -> String {
-    format!("{label:14} [{:CELLS$}] {percent:3}%", "#".repeat(percent * CELLS / 100))
+fn line(percent: usize) -> String {
+    format!("reading keys [{:CELLS$}] {percent:3}%", "#".repeat(percent * CELLS / 100))
 }
 
 fn draw(line: &str) {
@@ -46,10 +46,7 @@ fn draw(line: &str) {
 mod tests {
     #[test]
     fn the_bar_keeps_its_width() {
-        assert_eq!(super::line("reading logs", 50), "reading logs   [###############               ]  50%");
-        assert_eq!(
-            super::line("copying values", 100),
-            "copying values [##############################] 100%"
-        );
+        assert_eq!(super::line(50), "reading keys [###############               ]  50%");
+        assert_eq!(super::line(100), "reading keys [##############################] 100%");
     }
 }
