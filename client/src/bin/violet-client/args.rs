@@ -260,12 +260,9 @@ pub enum Command {
     },
     /// Change the replication factor and wait for rebalancing to finish
     Replicas(ReplicasArguments),
-    /// Turn on items in a cluster that has none yet
-    #[command(hide = true)]
-    Activate(super::activate::ActivateArguments),
     /// Write all keys to standard output, as lines of JSON
     ///
-    /// A dump is not a snapshot: it may or may not include concurrent writes. It follows layout changes and falls back to other
+    /// A dump may or may not include concurrent writes. It follows layout changes and falls back to other
     /// replicas. If any key may be missing, the last line counts the unread partitions and the exit code is 3. It needs the
     /// cluster key or the backup key.
     Dump(DumpArguments),
@@ -280,7 +277,7 @@ pub enum Command {
     Load(LoadArguments),
     /// Back up a running cluster into a directory
     ///
-    /// The snapshot holds every write that was acknowledged before the command started. All nodes must run with --data. If
+    /// A snapshot is a dump with a manifest. It holds every write that was acknowledged before the command started. If
     /// the command fails, it leaves nothing behind. It needs the cluster key or the backup key.
     Snapshot(SnapshotArguments),
     /// Check that a snapshot is complete and intact; needs no cluster
@@ -329,7 +326,6 @@ impl Command {
                 | Self::Slow(_)
                 | Self::Follow { .. }
                 | Self::Replicas(_)
-                | Self::Activate(_)
                 | Self::Dump(_)
                 | Self::Load(_)
                 | Self::Snapshot(_)
@@ -445,6 +441,11 @@ impl Arguments {
                 Some("expire" | "persist") => "touch",
                 Some("mget") => "get-many",
                 Some("mset") => "put-many",
+                Some("activate") => {
+                    let why =
+                        "'activate' is no longer needed, because every cluster takes items; remove the call";
+                    return clap::Error::raw(ErrorKind::InvalidSubcommand, why);
+                }
                 _ => return error,
             };
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.into()));

@@ -75,7 +75,7 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
     as_of.map_or(Ok(()), |as_of| as_of.admit(&cluster))?;
     // Only a regular file can be read twice.
     let path = file.as_deref().filter(|path| *path != Path::new("-") && path.is_file());
-    if let Some(path) = path.filter(|_| !skip_invalid && (cluster.is_strict || !cluster.accepts_items())) {
+    if let Some(path) = path.filter(|_| !skip_invalid && cluster.is_strict) {
         let mut reader = Reader::new(BufReader::new(open(Some(path))?.1));
         while let Ok(Some((number, record))) = reader.next_record() {
             check_storable(&cluster, &record).map_err(|reason| {
@@ -86,19 +86,16 @@ pub fn load(client: &mut Client, list: &str, arguments: &LoadArguments) -> Resul
     run(cluster, &job, input)
 }
 
-/// Fails for a record that the cluster cannot store: several siblings in strict mode, or an item while it takes none.
+/// Fails for a record that the cluster cannot store: several siblings in strict mode.
 pub fn check_storable(cluster: &Cluster<'_>, record: &Record) -> Result<(), String> {
     let has_several = || SiblingSet::decode(&record.value).is_none_or(|set| 1 < set.values().count());
-    let problem = match record.form {
-        Form::Siblings if cluster.is_strict && has_several() => {
-            "has siblings, which consistency=strict cannot store; put one value in the source cluster, or replace its line in a dump"
-        }
-        Form::Item if !cluster.accepts_items() => {
-            "is an item (it has a token, an expiry, a long key or a large value), which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate' first"
-        }
-        Form::Plain | Form::Siblings | Form::Item => return Ok(()),
-    };
-    Err(format!("key {:?} {problem}", String::from_utf8_lossy(record.name())))
+    if cluster.is_strict && record.form == Form::Siblings && has_several() {
+        return Err(format!(
+            "key {:?} has siblings, which consistency=strict cannot store; put one value in the source cluster, or replace its line in a dump",
+            String::from_utf8_lossy(record.name())
+        ));
+    }
+    Ok(())
 }
 
 /// Writes the records of a dump to the cluster.

@@ -28,7 +28,7 @@ const RETRY: &str = "export again, with a moment just before that export";
 pub struct AsOf(u64);
 
 /// One live node's answer.
-type Report = (SocketAddr, NodeStatus, Option<TombstoneGaps>);
+type Report = (SocketAddr, NodeStatus, TombstoneGaps);
 
 impl AsOf {
     /// Parses Unix seconds, or an RFC 3339 time in UTC.
@@ -85,9 +85,6 @@ impl AsOf {
             return Some("--as-of is later than the cluster's time; check this host's clock".into());
         }
         let of_node = |(node, status, gaps): &Report| {
-            let Some(gaps) = gaps else {
-                return Some(format!("{node} runs 0.7.0; upgrade it to use --as-of"));
-            };
             if gaps.keep_s <= status.time.saturating_sub(moment) / NANOS_PER_SECOND {
                 let keep_s = gaps.keep_s;
                 Some(format!(
@@ -117,7 +114,7 @@ impl AsOf {
                 None
             }
         };
-        let has_witness = reports.iter().any(|(.., gaps)| gaps.is_some_and(|gaps| gaps.known_from <= moment));
+        let has_witness = reports.iter().any(|(.., gaps)| gaps.known_from <= moment);
         reports.iter().find_map(of_node).or_else(|| {
             (!has_witness)
                 .then(|| format!("all nodes have started since --as-of, so deletes may be unknown; {RETRY}"))
@@ -160,17 +157,16 @@ mod tests {
             let node = "127.0.0.1:4410".parse().unwrap();
             AsOf(100).find_gap(&[(node, status, gaps); 2], exported_at).unwrap_or_default()
         };
-        assert_eq!(find(status, Some(none), 0), "");
-        assert_eq!(find(status, Some(TombstoneGaps { purged_until: 150, ..none }), 150), "");
+        assert_eq!(find(status, none, 0), "");
+        assert_eq!(find(status, TombstoneGaps { purged_until: 150, ..none }, 150), "");
         for (status, gaps, cause) in [
-            (status, None, "0.7.0"),
-            (NodeStatus { time: 99, ..status }, Some(none), "later than the cluster's time"),
-            (NodeStatus { time: 100 + 10 * NANOS_PER_SECOND, ..status }, Some(none), "hint-keep-s"),
-            (NodeStatus { wiped_at: 100, ..status }, Some(none), "wipeout"),
-            (status, Some(TombstoneGaps { skipped_until: 101, ..none }), "had no room"),
-            (status, Some(TombstoneGaps { reclaimed_until: 101, ..none }), "has dropped"),
-            (status, Some(TombstoneGaps { purged_until: 151, ..none }), "have expired"),
-            (status, Some(TombstoneGaps { known_from: 101, ..none }), "have started"),
+            (NodeStatus { time: 99, ..status }, none, "later than the cluster's time"),
+            (NodeStatus { time: 100 + 10 * NANOS_PER_SECOND, ..status }, none, "hint-keep-s"),
+            (NodeStatus { wiped_at: 100, ..status }, none, "wipeout"),
+            (status, TombstoneGaps { skipped_until: 101, ..none }, "had no room"),
+            (status, TombstoneGaps { reclaimed_until: 101, ..none }, "has dropped"),
+            (status, TombstoneGaps { purged_until: 151, ..none }, "have expired"),
+            (status, TombstoneGaps { known_from: 101, ..none }, "have started"),
         ] {
             assert!(find(status, gaps, 150).contains(cause), "{cause}");
         }

@@ -11,7 +11,7 @@ use super::files::{MANIFEST, RECORDS};
 use super::manifest::{MANIFEST_BYTES_MAX, Manifest, hex};
 use crate::dump::progress::grouped;
 use crate::dump::{DumpArguments, has_prefix, hint_at_star};
-use crate::dump_line::{self, BadLine, Form, Reader, Record};
+use crate::dump_line::{self, BadLine, Reader, Record};
 use crate::report::Failure;
 use sha2::{Digest, Sha256};
 
@@ -22,17 +22,14 @@ pub struct Verified {
     manifest: Manifest,
     /// Kept open, so that the file that is read is the one that was verified.
     records: File,
-    /// Some record is an item.
-    pub has_items: bool,
 }
 
 impl Verified {
     /// Reads all of a snapshot once.
     pub fn open(directory: &Path) -> Result<Self, Failure> {
         let verified = read_manifest(directory).and_then(|manifest| {
-            let (records, has_items) =
-                check_records(directory, &manifest).map_err(|why| format!("{RECORDS} {why}"))?;
-            Ok(Self { manifest, records, has_items })
+            let records = check_records(directory, &manifest).map_err(|why| format!("{RECORDS} {why}"))?;
+            Ok(Self { manifest, records })
         });
         verified.map_err(|why| Failure::Usage(format!("{}: {why}", directory.display())))
     }
@@ -130,8 +127,8 @@ fn read_manifest(directory: &Path) -> Result<Manifest, String> {
     }
 }
 
-/// Returns the file, rewound, and whether it has items. The error completes a sentence that starts with its name.
-fn check_records(directory: &Path, manifest: &Manifest) -> Result<(File, bool), String> {
+/// Returns the file, rewound. The error completes a sentence that starts with its name.
+fn check_records(directory: &Path, manifest: &Manifest) -> Result<File, String> {
     let unreadable = |error: io::Error| format!("cannot be read: {error}");
     let mut file = File::open(directory.join(RECORDS)).map_err(unreadable)?;
     let length = file.metadata().map_err(unreadable)?.len();
@@ -150,22 +147,20 @@ fn check_records(directory: &Path, manifest: &Manifest) -> Result<(File, bool), 
     if hex(&input.into_inner().hash.finalize()) != manifest.sha256 {
         return Err("was altered or is damaged: its SHA-256 differs from the manifest's".into());
     }
-    let (keys, has_items) =
-        counted.map_err(|BadLine { number, reason, .. }| format!("line {number}: {reason}"))?;
+    let keys = counted.map_err(|BadLine { number, reason, .. }| format!("line {number}: {reason}"))?;
     if keys != manifest.keys {
         return Err(format!("has {keys} keys instead of {}", manifest.keys));
     }
     file.rewind().map_err(unreadable)?;
-    Ok((file, has_items))
+    Ok(file)
 }
 
-fn count_records(mut reader: Reader<impl io::BufRead>) -> Result<(u64, bool), BadLine> {
-    let (mut keys, mut has_items) = (0, false);
-    while let Some((_, record)) = reader.next_record()? {
+fn count_records(mut reader: Reader<impl io::BufRead>) -> Result<u64, BadLine> {
+    let mut keys = 0;
+    while reader.next_record()?.is_some() {
         keys += 1;
-        has_items |= record.form == Form::Item;
     }
-    Ok((keys, has_items))
+    Ok(keys)
 }
 
 /// Hashes what is read through it.
