@@ -5,15 +5,17 @@
 
 use super::log_command::DAMAGED_STATUS;
 use crate::Failure;
+use std::collections::BTreeMap;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
+use violet::cluster::placement::key_hash;
 use violet::log::{Damage, Entry, Loaded, Log, load};
 use violet::server::persistence::data::Files;
 use violet_cli_support::usage::CLOSED_PIPE;
+use violet_client::Key;
 use violet_client::members::dump_writer;
 use violet_client::members::questions::Copied;
-use violet_client::members::snapshot::Index;
 
 /// Dumps a directory: status 0 when the dump is complete, 1 when the log is damaged, 141 when the pipe was closed.
 pub fn run(directory: &Path, slots: &mut Files) -> Result<ExitCode, Failure> {
@@ -32,10 +34,8 @@ pub fn run(directory: &Path, slots: &mut Files) -> Result<ExitCode, Failure> {
 
 fn dump(slots: &mut Files) -> Result<io::Result<()>, Damage> {
     let mut index = Index::default();
-    each_entry(slots, |number, entry| {
-        entry.change(number).into_iter().for_each(|change| index.apply(change))
-    })?;
-    let mut wanted: Vec<u64> = index.into_records().map(|(_, record)| record.locator).collect();
+    each_entry(slots, |number, entry| index.apply(number, entry))?;
+    let mut wanted: Vec<u64> = index.0.into_values().collect();
     wanted.sort_unstable();
 
     let (mut wanted, mut keys) = (wanted.into_iter().peekable(), 0);
@@ -63,4 +63,56 @@ fn each_entry(slots: &mut Files, mut visit: impl FnMut(u64, &Entry<'_>)) -> Resu
         Ok(())
     });
     loaded?.map(Loaded::unless_salvaged).transpose().map(drop)
+}
+
+/// The number of the entry that holds each key's record. It is ordered by key hash, so that a partition is a range.
+#[derive(Default)]
+struct Index(BTreeMap<(u64, Key), u64>);
+
+impl Index {
+    /// Replays the log's next entry.
+    fn apply(&mut self, number: u64, entry: &Entry<'_>) {
+        match *entry {
+            Entry::Record { key, .. } => _ = self.0.insert((key_hash(key.as_bytes()), key), number),
+            Entry::Gone { key } => _ = self.0.remove(&(key_hash(key.as_bytes()), key)),
+            Entry::Forgotten { partitions_log2, partition } => {
+                let shift = u64::BITS.saturating_sub(partitions_log2.into());
+                let least_key = Key::parse(&[0]).expect("one byte is a key");
+                let from = self.0.range((u64::from(partition).unbounded_shl(shift), least_key)..);
+                let places = from.map(|(place, _)| *place);
+                let dropped =
+                    places.take_while(|(hash, _)| hash.unbounded_shr(shift) == u64::from(partition));
+                for place in dropped.collect::<Vec<_>>() {
+                    self.0.remove(&place);
+                }
+            }
+            Entry::Done { .. }
+            | Entry::Cluster { .. }
+            | Entry::Strict { .. }
+            | Entry::Floor { .. }
+            | Entry::Unreplicated { .. }
+            | Entry::Receipts { .. }
+            | Entry::LateValue { .. }
+            | Entry::StrictNote { .. }
+            | Entry::Number { .. } => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dropped_partition_takes_exactly_its_keys() {
+        for (partitions_log2, partition) in [(0, 0), (2, 0), (2, 1), (2, 3)] {
+            let keys = (0..100_u8).map(|number| Key::parse(&[number]).unwrap());
+            let mut index = Index(keys.clone().map(|key| ((key_hash(key.as_bytes()), key), 0)).collect());
+            index.apply(1, &Entry::Forgotten { partitions_log2, partition });
+            let mut left: Vec<Key> = index.0.into_keys().map(|(_, key)| key).collect();
+            left.sort_unstable();
+            let of = |key: &Key| key_hash(key.as_bytes()).unbounded_shr(64 - u32::from(partitions_log2));
+            assert_eq!(left, Vec::from_iter(keys.filter(|key| of(key) != u64::from(partition))));
+        }
+    }
 }

@@ -21,20 +21,18 @@ mod load;
 mod loan;
 mod location;
 mod parity;
-mod pinned;
-mod pins;
 mod quarantine;
 mod remote;
 mod repair;
 mod reservation;
 mod salvage;
 mod scrub;
+mod segment_view;
 mod space;
 mod superseded;
 mod sync;
 #[cfg(test)]
 mod tests;
-mod unpinned;
 mod window;
 mod writer;
 
@@ -49,13 +47,12 @@ pub use load::{
 };
 pub use loan::Loan;
 pub use location::{Location, entries_of};
-pub use pinned::{PinnedLog, PinnedReader, ReadSlot};
-pub use pins::{PIN_IDLE_MAX, PINS_MAX};
 pub use quarantine::ScrubTotals;
 pub use repair::{MISSING_MAX, RepairPlan, RepairedSlots};
 pub use reservation::Reservation;
 pub use salvage::{Salvaged, salvage};
 pub use scrub::{Flaw, SCRUB_PAUSE, ScrubStep, Scrubber};
+pub use segment_view::{Locator, ReadSlot, SegmentReader, SegmentView};
 pub use space::Space;
 pub use superseded::Superseded;
 pub use window::{Apply, Replay, ReplayProgress, SegmentBytes};
@@ -90,7 +87,6 @@ enum Pressure {
 #[derive(Debug)]
 pub struct Log {
     geometry: Geometry,
-    pins: pins::Pins,
     partitions_log2: u8,
     buffer: Buffer,
     /// During replay, the epoch of the entries being replayed, which are not logged again; [`REPLAY_DONE`] afterwards.
@@ -182,7 +178,6 @@ impl Log {
     pub fn with_geometry(geometry: Geometry, limit_bytes: usize, partitions_log2: u8) -> Self {
         Self {
             geometry,
-            pins: pins::Pins::default(),
             partitions_log2,
             buffer: Buffer::new(geometry),
             replayed: AtomicU64::new(0),

@@ -238,9 +238,7 @@ fn a_backup_key_copies_the_data_and_changes_nothing() {
     fs::write(site.path("dump"), dump.lines().find(|line| line.contains(r#""value":"v""#)).unwrap()).unwrap();
     site.run(&format!("{key} snapshot snapshot"), 0);
     site.check("verify snapshot", 0, "intact: 1 key");
-    for command in
-        ["load dump", "restore --merge snapshot", "forget n1", "recover", "activate", "leave --cancel"]
-    {
+    for command in ["load dump", "restore --merge snapshot", "forget n1", "recover", "leave --cancel"] {
         site.check(&format!("{key} {command}"), REFUSED, "the backup key cannot write or administer");
     }
     for command in ["put k w", "leave", "wipeout", "shutdown"] {
@@ -254,7 +252,7 @@ fn a_backup_key_copies_the_data_and_changes_nothing() {
         &load,
         &[operations::FORGET, b'n'],
         &recovery::request(false),
-        &[operations::ACTIVATE],
+        &[operations::CHANGE_REPLICAS, 1],
         &[operations::CANCEL_LEAVE],
     ];
     for request in requests {
@@ -299,7 +297,7 @@ fn a_plaintext_client_is_told_to_encrypt_and_is_counted() {
     }
     site.check("--client-key-file client.key set k --file large", REFUSED, "pass --encrypt");
     wait_until("the stream", || 0 < site.count("counters", "streams_refused"));
-    for command in ["dump", "activate", "replicas 2", "hot"] {
+    for command in ["dump", "replicas 2", "hot"] {
         site.check(&format!("--cluster-key-file peer.key {command}"), REFUSED, "pass --encrypt");
     }
     site.check("--encrypt get k", 2, "--encrypt needs --client-key-file");

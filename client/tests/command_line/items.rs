@@ -1,4 +1,4 @@
-//! The commands that use items, and `activate`.
+//! The commands that use items.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -6,15 +6,12 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use expect_test::expect;
-use violet_client::members::import::STATUS;
-use violet_client::members::operations::ACTIVATE;
 use violet_client::wire::batch::pieces::batch_id_of;
 use violet_client::wire::item::{CONFLICT, key_of};
-use violet_client::wire::placement::{TableMember, TableShape, encode_page};
 use violet_client::wire::scan::Query;
 use violet_client::wire::{Operation, Status};
 
-use super::{bulk, run};
+use super::run;
 use crate::scripted::{Script, Server};
 
 /// Runs a command line against a server that gives these answers. A success has the value `42`. `LONG` is a 33-byte key.
@@ -243,51 +240,14 @@ fn a_long_key_is_located_by_its_hash() {
     script.end();
 }
 
-/// Runs a command against a cluster of one node with these statistics and this response to ACTIVATE.
-fn against_node(arguments: &[&str], stats: &'static [u8], response: Option<&'static [u8]>) -> String {
-    let (server, listener) = bulk::open();
-    let (address, mut page) = (server.address(), Vec::new());
-    let shape = TableShape { members: 1, replicas: 1, partitions_log2: 0 };
-    encode_page(5, shape, 0, |_| TableMember { address, is_alive: true }, |_, _| 0, &mut page).unwrap();
-    let page: &[u8] = page.leak();
-    thread::spawn(move || {
-        loop {
-            let request = server.receive();
-            server.answer_value(
-                &request,
-                if request.operation() == Operation::GetStats { stats } else { page },
-                0,
-            );
-        }
-    });
-    thread::spawn(move || {
-        let respond = |request: &[u8]| match request == STATUS {
-            true => Some(Vec::new()),
-            false => response.filter(|_| request == [ACTIVATE]).map(Vec::from),
-        };
-        loop {
-            bulk::serve(&listener, respond);
-        }
-    });
-    run(&address.to_string(), &[&["--servers", "SERVER"], arguments].concat(), b"")
-}
-
 #[test]
-fn activate_succeeds_only_if_the_members_confirm_it() {
-    let activate = |response| against_node(&["activate", "--wait-seconds", "0"], b"{}", response);
-    let transcripts = [activate(Some(b"")), activate(Some(b"it has not joined")), activate(None)];
+fn activate_says_that_it_is_not_needed() {
     expect![[r#"
-        out: "all live members take items\n"
-        err: ""
-        exit: 0
         out: ""
-        err: "violet-client: SERVER refused: it has not joined\n"
-        exit: 4
-        out: ""
-        err: "violet-client: SERVER: connection reset; check `top` and retry\n"
-        exit: 3
+        err: "violet-client: 'activate' is no longer needed, because every cluster takes items; remove the call (see --help)\n"
+        exit: 2
     "#]]
-    .assert_eq(&transcripts.concat());
+    .assert_eq(&run("SERVER", &["activate", "--wait-seconds", "0"], b""));
 }
 
 #[test]
@@ -296,18 +256,4 @@ fn activate_is_in_no_help_text() {
         let text = run("SERVER", &Vec::from_iter(arguments.split(' ')), b"");
         assert!(text.contains("replicas") && !text.contains("activat"), "{arguments}: {text}");
     }
-}
-
-#[test]
-fn a_file_with_items_is_not_loaded_into_a_cluster_without_items() {
-    let path = format!("{}/items-{}.jsonl", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    let lines = [r#"{"key":"a","value":"b"}"#, r#"{"key":"c","value":"d","token":"1"}"#];
-    std::fs::write(&path, lines.join("\n")).unwrap();
-    let output = against_node(&["load", &path], br#"{"record_format":1}"#, None);
-    std::fs::remove_file(&path).unwrap();
-    expect![[r#"
-        out: ""
-        err: "violet-client: nothing was loaded: FILE line 2: key \"c\" is an item (it has a token, an expiry, a long key or a large value), which the cluster does not take yet; upgrade its nodes, or run 'violet-client activate' first\n"
-        exit: 2
-    "#]].assert_eq(&output.replace(&path, "FILE"));
 }

@@ -45,8 +45,6 @@ pub struct Eviction {
     schedule: Mutex<FlushSchedule>,
     /// A copy of the schedule's due time, which writes read without the lock.
     due_at: AtomicU64,
-    /// The floor that the replay raised to make the log fit.
-    replay_floor: AtomicU64,
     /// `when-full=evict`.
     is_on: bool,
     partitions: u16,
@@ -262,17 +260,6 @@ impl Replica {
             if self.engine.replay_fits() || !self.evict() {
                 break;
             }
-        }
-        self.eviction.replay_floor.store(self.eviction.floor(), Relaxed);
-    }
-
-    /// Turns the entry of a record that the replay evicted into [`Entry::Gone`], for a snapshot. The replay could not log that.
-    #[must_use]
-    pub fn as_replayed<'a>(&self, entry: Entry<'a>) -> Entry<'a> {
-        let floor = self.eviction.replay_floor.load(Relaxed).min(self.eviction.floor());
-        match entry {
-            Entry::Record { key, version, .. } if version.time <= floor => Entry::Gone { key },
-            _ => entry,
         }
     }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use violet_base::peer::PartitionSet;
 use violet_base::time::Duration;
-use violet_wire::bulk::snapshot::Locator;
+use violet_store::log::Locator;
 
 /// The first byte of a log scan's bulk requests.
 pub const LOG_SCAN: u8 = 48;

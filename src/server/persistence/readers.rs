@@ -21,6 +21,8 @@ use violet_base::metrics::Metric;
 use violet_core::node::{COLD_READS_MAX, Node};
 use violet_core::outbox::ColdRead;
 use violet_store::log::slot_name;
+use violet_store::storage::ColdValue;
+use violet_wire::Key;
 
 /// Reads that one thread has in flight.
 const BATCH_READS_MAX: usize = 32;
@@ -68,7 +70,7 @@ impl OpenSlots {
     }
 
     /// Starts a read without waiting for it.
-    fn start(&self, ColdRead { key, value, .. }: &ColdRead) {
+    pub(crate) fn start(&self, key: &Key, value: &ColdValue) {
         if let Ok(file) = self.get(value.entry.slot) {
             page_cache::prefetch(&file, value.offset(key), value.bytes());
         }
@@ -129,7 +131,7 @@ impl Reader {
             let queued = reads.try_iter().take(BATCH_READS_MAX - 1);
             batch.extend(queued.inspect(|read| is_stopping = read.is_none()).map_while(|read| read));
             if 1 < batch.len() {
-                batch.iter().for_each(|read| self.slots.start(read));
+                batch.iter().for_each(|read| self.slots.start(&read.key, &read.value));
             }
             let is_large = |read: &ColdRead| KEPT_BYTES_MAX < read.value.bytes();
             for reads in batch.split_inclusive(is_large).flat_map(|reads| reads.chunks(REPLIES_PER_FLUSH)) {

@@ -31,7 +31,7 @@ impl Geometry {
         self.segment_bytes / 32
     }
 
-    /// How many bytes of the log one request of a member or a snapshot may read. The batch that reaches the limit is
+    /// How many bytes of the log one request of a member may read. The batch that reaches the limit is
     /// read whole.
     pub(super) const fn request_read_bytes_max(self) -> usize {
         self.segment_bytes / 4

@@ -1,6 +1,6 @@
 //! The background scrub: verifies the fsynced part of the log as a replay would, and quarantines the slots that fail.
 //!
-//! It pins nothing. A slot that is reused during a read looks damaged, so a failure counts only if the log still has the segment.
+//! A slot that is reused during a read looks damaged, so a failure counts only if the log still has the segment.
 
 use super::format::{BatchHead, PAGE_BYTES, Page, SegmentHeader};
 use super::{Geometry, Log, ReadSlot, is_damage};

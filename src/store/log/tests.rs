@@ -485,20 +485,6 @@ fn excess_epochs_wait_for_compaction() {
 }
 
 #[test]
-fn in_sync_mode_a_pin_covers_only_fsynced_entries() {
-    let (mut disk, now) = (Disk::small().with_slots(4), Instant::ZERO);
-    let mut node = Node::start(&mut disk, now, 0, Bugs::default()).expect("a new disk");
-    node.log = node.log.in_sync_mode(true);
-    node.record(1, Some(10));
-    node.log.pin(7).expect("the first pin");
-    while let Some(task) = node.writer.next_task(now, &node.log) {
-        assert!(matches!(node.log.pinned(7), Ok(None)) || node.log.is_data_durable());
-        node.writer.on_done(now, &node.log, disk.execute(&task));
-    }
-    assert!(matches!(node.log.pinned(7), Ok(Some(_))));
-}
-
-#[test]
 fn an_idle_log_notices_that_its_full_disk_has_space_again() {
     for records in 1..30 {
         let (mut disk, now) = (Disk::small().with_slots(2), Instant::ZERO);

@@ -8,7 +8,6 @@
 //! the same segment if half is free, so that a crash loop does not use up slots.
 
 mod full;
-mod pinning;
 mod reclaim;
 mod repair;
 mod retry;
@@ -149,8 +148,6 @@ pub struct Writer {
     /// The number of the oldest needed segment.
     pub(super) first: u64,
     free: Vec<u32>,
-    /// Slots that would be free if no snapshot had pinned them.
-    withheld: Vec<u32>,
     made: u32,
     /// Where the next batch of the newest segment goes.
     at: usize,
@@ -268,7 +265,6 @@ impl Writer {
             space: log.space(),
             first: 1,
             free: Vec::new(),
-            withheld: Vec::new(),
             made: 0,
             at: log.geometry.segment_bytes(),
             is_new: true,
@@ -346,7 +342,6 @@ impl Writer {
             return None;
         }
         if self.tasks.is_empty() {
-            self.update_pins(now, log);
             self.plan(now, log);
         }
         let (task, then) = self.tasks.pop_front()?;
@@ -390,8 +385,6 @@ impl Writer {
             self.segments.len().saturating_sub(1),
             "all segments but the newest are closed"
         );
-        // The slots of a dropped pin stand in for the one that could not be made.
-        let outcome = if self.withhold_pinned(log) { Outcome::Done } else { outcome };
         if self.spares() <= self.free.len() {
             self.refused_at = None;
         }
@@ -528,7 +521,7 @@ impl Writer {
         let Some(slot) = self.free.pop() else { return self.make_slot(now) };
         debug_assert!(!self.segments.contains(&slot), "a needed segment is not overwritten");
         debug_assert!(
-            !self.free.contains(&slot) && !self.leaving.contains(&slot) && !self.withheld.contains(&slot),
+            !self.free.contains(&slot) && !self.leaving.contains(&slot),
             "an unused slot is listed once"
         );
         self.write_tail();

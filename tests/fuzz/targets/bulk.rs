@@ -8,7 +8,6 @@ use violet_client::members::import::{self, NodeStatus, Outcome};
 use violet_client::members::paging::{Page, PageRequest, Summary};
 use violet_client::members::questions::{self, Answer, Copied, DIGEST_LEAVES, Listed, Request};
 use violet_client::members::room::{Demand, Room};
-use violet_client::members::snapshot::{self, Action, Change, Index, Newest, PinStatus};
 
 /// For these two, the next byte is the read size and the rest is the stream.
 const TO_RESPONDER: u8 = 0;
@@ -25,9 +24,6 @@ const SUMMARIES: u8 = 11;
 const PAGE: u8 = 12;
 const STATUS: u8 = 13;
 const OUTCOMES: u8 = 14;
-const SNAPSHOT_REQUEST: u8 = 15;
-const PIN_STATUS: u8 = 16;
-const CHANGES: u8 = 17;
 const DEMAND: u8 = 18;
 const ROOM: u8 = 19;
 
@@ -86,41 +82,23 @@ fn check_body(tag: u8, body: &[u8]) -> Option<()> {
         }
         STATUS => {
             NodeStatus::decode(body)?.encode(&mut out);
-            // Older nodes send fewer fields, and later ones may send more.
-            if body.len() < out.len() {
-                out.truncate(out.len() - size_of::<u64>());
-            }
+            // Later nodes may send more fields.
             out.extend(&body[out.len()..]);
         }
         OUTCOMES => {
             out.extend(import::decode_response(body)?.0.into_iter().map(|outcome| outcome as u8));
             out.extend(body.last());
         }
-        _ => out = reencode_backup_message(tag, body)?,
+        _ => out = reencode_restore_message(tag, body)?,
     }
     assert_eq!(out, body);
     Some(())
 }
 
-/// The messages of `snapshot` and `restore`.
-fn reencode_backup_message(tag: u8, body: &[u8]) -> Option<Vec<u8>> {
+/// The messages of `restore`.
+fn reencode_restore_message(tag: u8, body: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     match tag {
-        SNAPSHOT_REQUEST => out = snapshot::Request::decode(body)?.encode(),
-        PIN_STATUS => {
-            // The range of a pending pin is ignored, and any non-zero byte marks a complete copy.
-            let status = PinStatus::decode(body)?;
-            assert_eq!(PinStatus::decode(&encoded(|out| status.encode(out))), Some(status));
-            out.extend(body);
-        }
-        CHANGES => {
-            let mut index = Index::default();
-            let next = Change::decode_all(body, |change| {
-                change.encode(&mut out);
-                index.apply(change);
-            })?;
-            out.extend(next.to_le_bytes());
-        }
         DEMAND => {
             let demand = Demand::decode(body)?;
             assert!(demand.cost(|bytes| bytes) <= demand.cost(|bytes| 2 * bytes));
@@ -187,15 +165,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         out
     };
     let [request, response] = exchange(b"body");
-    let pin_request = |action| (SNAPSHOT_REQUEST, snapshot::Request { pin: 7, action }.encode());
-    let status =
-        PinStatus { layout: 1, time: 2, purged_until: 1, pinned: Some(3..4), complete: vec![true, false] };
-    let changes = encoded(|out| {
-        Change::Stored { key, record: Newest { version: VERSION, locator: 3, has_value: true } }.encode(out);
-        Change::Purged(key).encode(out);
-        Change::Dropped { partitions_log2: 6, partition: 1 }.encode(out);
-        out.extend(4_u64.to_le_bytes());
-    });
     let seeds = [
         (TO_RESPONDER, tagged(6, &request)),
         (TO_INITIATOR, tagged(6, &response)),
@@ -210,13 +179,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (PAGE, encoded(|out| Page::finish(out, 1, true))),
         (STATUS, encoded(|out| NodeStatus::default().encode(out))),
         (OUTCOMES, vec![Outcome::Stored as u8, Outcome::WrongLayout as u8, 0]),
-        pin_request(Action::Pin),
-        pin_request(Action::Renew),
-        pin_request(Action::List(3)),
-        pin_request(Action::Fetch(vec![3, 4])),
-        pin_request(Action::Release),
-        (PIN_STATUS, encoded(|out| status.encode(out))),
-        (CHANGES, changes),
         (DEMAND, Demand { records: [(10, 2), (20, -1)].into() }.encode()),
         (ROOM, encoded(|out| Room::default().encode(out))),
     ];

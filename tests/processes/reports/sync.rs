@@ -7,7 +7,6 @@ use violet_client::Key;
 use violet_client::members::line::Line;
 use violet_client::members::paging::PageRequest;
 use violet_client::members::questions::{self, Copied, WATCH};
-use violet_client::members::snapshot::{self, Action};
 use violet_client::members::{Version, import, key};
 
 /// A request each of `dump`, `load` and `follow`.
@@ -61,13 +60,6 @@ fn answers_after_fsync(fails: bool) -> (usize, usize) {
         wait_until("the response is held", || held < counter(&node, "commit_queued"));
         thread
     });
-    // A snapshot is answered at once, so that it can use other members, but its pin shows nothing before the fsync.
-    let mut line = Line::open(node.address, &key::development()).expect("the bulk thread is not blocked");
-    let refusals = [Action::Pin, Action::List(0)].map(|action| {
-        let response = line.ask(&snapshot::Request { pin: 1, action }.encode()).expect("it is not held");
-        snapshot::Refusal::of_code(response[0])
-    });
-    assert_eq!(refusals, [None, Some(snapshot::Refusal::UnknownPin)]);
     // redis#990: a stalled disk must not stall reads of other keys.
     assert_eq!(count(&mut client, 0..10, Some(b"value")), 10);
 

@@ -148,11 +148,10 @@ class Traffic:
             self._tool("load", str(directory / "load.jsonl"))
             with self.cluster.connect(self.cluster.nodes) as client:
                 expect(client.get_many(loaded.pairs) == [*loaded.pairs.values()], "load")
-        if self.cluster.mode.has_snapshots:
-            with self._phase("snapshot", paths, stored.key, stored.value):
-                self._tool("snapshot", str(directory / "snapshot"))
-            contents = self._tool("dump", "--snapshot", str(directory / "snapshot"))
-            expect(contents.count(stored.key.decode()) == len(stored.pairs), "snapshot")
+        with self._phase("snapshot", paths, stored.key, stored.value):
+            self._tool("snapshot", str(directory / "snapshot"))
+        contents = self._tool("dump", "--snapshot", str(directory / "snapshot"))
+        expect(contents.count(stored.key.decode()) == len(stored.pairs), "snapshot")
 
     def _tool(self, *words: str) -> str:
         cluster = self.cluster

@@ -11,12 +11,11 @@ use crate::cluster::ClusterView;
 use crate::replica::Replica;
 use violet_base::time::{Duration, Instant};
 use violet_store::log::{
-    Entry, Location, Log, PinnedLog, PinnedReader, ReadSlot, Writer, entries_of, is_damage,
+    Entry, Location, Locator, Log, ReadSlot, SegmentReader, SegmentView, Writer, entries_of, is_damage,
 };
 use violet_store::storage::ram::Tiered;
 use violet_store::storage::{ColdValue, Cursor, Record};
 use violet_wire::Key;
-use violet_wire::bulk::snapshot::Locator;
 
 /// About how many bytes one step reads.
 const STEP_BYTES: usize = 256 << 10;
@@ -34,7 +33,7 @@ const INDEX_PASSES_MIN: u32 = 2;
 /// The state of compaction.
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
-    segment: Option<(PinnedLog, Stage)>,
+    segment: Option<(SegmentView, Stage)>,
     /// While records have lost their value: the pass that requests their repair.
     lost: Option<IndexPass>,
     /// The bytes that compaction may read while entries are waiting to be written.
@@ -162,8 +161,8 @@ impl Parts<'_> {
         Some((self.view.partition_of(key.as_bytes()), key, Record { version, value, form, request }))
     }
 
-    fn copy_live(&self, segment: &PinnedLog, mut at: Locator, read: ReadSlot<'_>) -> Stage {
-        let mut reader = PinnedReader::new(segment, read).correcting();
+    fn copy_live(&self, segment: &SegmentView, mut at: Locator, read: ReadSlot<'_>) -> Stage {
+        let mut reader = SegmentReader::new(segment, read).correcting();
         while reader.has_batch_of(at) || reader.read_bytes() < STEP_BYTES {
             let Some((entry, next)) = reader.entry(at) else {
                 return Stage::ScanningIndex(IndexPass::default());

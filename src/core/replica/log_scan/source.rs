@@ -9,7 +9,7 @@ use crate::replica::receipts::REPORT_BYTES_MAX;
 use violet_base::peer::PartitionSet;
 use violet_base::peer::bulk::LARGE_FRAME_BYTES_MAX;
 use violet_base::peer::transfer::{Answer, Copied};
-use violet_store::log::{Entry, Log, PinnedReader, ReadSlot};
+use violet_store::log::{Entry, Log, ReadSlot, SegmentReader};
 
 /// A page takes no further batch once its records reach this fraction (1/n) of a segment.
 const PAGE_SHARE: usize = 16;
@@ -89,8 +89,8 @@ impl Source<'_> {
         read: ReadSlot<'_>,
         answer: &mut Answer<'_>,
     ) -> Option<Progress> {
-        let segment = log.unpinned_segment(from.segment)?;
-        let (range, mut reader) = (segment.range(), PinnedReader::new(&segment, read));
+        let segment = log.segment_view(from.segment)?;
+        let (range, mut reader) = (segment.range(), SegmentReader::new(&segment, read));
         let mut at = from.entry.max(range.start);
         let mut entries_left = self.replica.journal.limits().entries_per_page;
         while at < range.end {

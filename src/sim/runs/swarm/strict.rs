@@ -3,7 +3,7 @@
 //! Invariant: the operator accepts a loss only after all members that can run have been in contact for some seconds.
 //!
 //! In half of the seeds, further faults are timed to hit layout changes. Clients send no WIPEOUT, and `upgrades` has no
-//! older releases. Snapshots begin only while the cluster is settled, and never with `backups`. Beside linearizability,
+//! older releases. Snapshots begin only while the cluster is settled. Beside linearizability,
 //! a run must meet these requirements:
 //!
 //! - Replication: an acknowledged PUT is on two nodes. This is checked if it was sent once and overlaps no other

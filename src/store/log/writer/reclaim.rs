@@ -5,7 +5,7 @@
 //! after a large delete compaction runs until the high slots are free.
 
 use super::{LOG_SHARE, Log, Task, Then, Writer};
-use crate::log::{PinnedLog, Pressure, Space};
+use crate::log::{Pressure, SegmentView, Space};
 use violet_base::time::Instant;
 
 /// Garbage below one part in this many of the live data is not worth a pass, even on a full disk.
@@ -20,7 +20,7 @@ impl Writer {
     /// The oldest segment, if it should be compacted. Append its live records again, then call
     /// [`Writer::release_segment`].
     #[must_use]
-    pub fn segment_to_compact(&self, now: Instant) -> Option<PinnedLog> {
+    pub fn segment_to_compact(&self, now: Instant) -> Option<SegmentView> {
         let space = self.space?;
         let is_urgent = self.is_compaction_urgent();
         // Entries also record requests, which a restarted node must recognise within the reply window.
@@ -32,7 +32,7 @@ impl Writer {
                     || self.has_damage_from(self.first)
                     || self.segments.iter().any(self.must_vacate())));
         (is_due && self.release.is_none()).then(|| {
-            PinnedLog::new(self.geometry, self.log, self.first, vec![self.segments[0]], self.segment_bytes())
+            SegmentView::new(self.geometry, self.log, self.first, self.segments[0], self.segment_bytes())
         })
     }
 
@@ -63,10 +63,7 @@ impl Writer {
             && (is_above_limit || spares + slack(self.segments.len()) < self.free.len())
         {
             self.free.retain(|slot| *slot != last);
-            debug_assert!(
-                !self.segments.contains(&last) && !self.withheld.contains(&last),
-                "a needed or pinned slot is not deleted"
-            );
+            debug_assert!(!self.segments.contains(&last), "a needed slot is not deleted");
             self.made = last;
             self.tasks.push_back((Task::Remove { slot: last }, Then::Nothing));
         } else if self.free.len() < spares && (self.made as usize) < self.slots_max(space) {
@@ -75,14 +72,6 @@ impl Writer {
             // Only another attempt shows whether the filesystem has space again.
             self.make_slot(now);
         }
-    }
-
-    /// Whether `disk-mib` keeps the writer from creating a slot.
-    pub(super) fn is_at_limit(&self) -> bool {
-        self.space.is_some_and(|space| {
-            space.slots_max().is_some_and(|slots| slots <= self.made as usize)
-                && self.room(&space) <= space.reserve_slots(self.made as usize) + 1
-        })
     }
 
     /// Which writes must wait for compaction.
@@ -105,7 +94,7 @@ impl Writer {
 
     /// The slots that are available for new segments, or will be after the next fsync.
     fn room(&self, space: &Space) -> usize {
-        self.slots_max(space).saturating_sub(self.segments.len() + self.withheld.len())
+        self.slots_max(space).saturating_sub(self.segments.len())
     }
 
     fn has_garbage(&self) -> bool {
@@ -130,7 +119,7 @@ impl Writer {
         let space = self.space.expect("only called with values on disk");
         let needed = self.segments.len().max(self.bytes_max(&space) / self.segment_bytes());
         let kept = needed + slack(needed);
-        let allowed = space.slots_max().filter(|slots| self.segments.len() + self.withheld.len() < *slots);
+        let allowed = space.slots_max().filter(|slots| self.segments.len() < *slots);
         let kept = kept.min(allowed.unwrap_or(kept));
         move |slot| kept <= *slot as usize
     }

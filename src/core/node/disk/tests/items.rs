@@ -59,13 +59,8 @@ fn expired_items_are_dropped_only_if_the_log_does_not_fit_with_them() {
 #[test]
 fn a_smaller_cache_evicts_its_oldest_keys() {
     let cache = Config { when_full: WhenFull::Evict, ..config(20) };
-    let (mut disk, mut in_snapshot) = (filled(), 0);
+    let mut disk = filled();
     let (node, _) = start_with(&cache, &mut disk, at(5)).unwrap();
-    let Ok(_) = violet_store::log::salvage::<std::convert::Infallible>(&mut disk, &mut |entry| {
-        in_snapshot += usize::from(matches!(node.replica.as_replayed(*entry), Entry::Record { .. }));
-        Ok(())
-    });
-    assert_eq!(in_snapshot, node.replica.usage().keys);
     assert!(!has(&node, 0) && (KEYS / 2..KEYS).all(|number| has(&node, number)));
 }
 

@@ -1,43 +1,35 @@
-//! Reads the entries of a pinned log while the writer goes on.
+//! Reads the entries of a segment while the writer goes on.
 //!
 //! Invariant: an entry is returned only from a batch whose checksum holds for its position. The checksum covers the log's
-//! ID and the segment's number, so a slot that was reused after its pin ended reads as damaged, never as other data.
+//! ID and the segment's number, so a slot that was reused during a read looks damaged, never like other data.
 
 use super::format::{BATCH_HEAD_BYTES, BatchHead, PAGE_BYTES, Page, Place, SegmentHeader};
-use super::{Entry, Geometry, Location};
-use std::collections::BTreeSet;
+use super::{Entry, Geometry, Location, Log};
 use std::io;
 use std::ops::Range;
-use violet_wire::bulk::snapshot::{Change, Locator, Newest};
 
-/// A locator is the number of a batch's first page in the log, then this many bits for the entry's offset in the batch.
-/// That admits batches of 1 MiB and a log that has written 64 PiB.
+/// The place of an entry in the log: the number of its batch's first page, then the entry's offset in the batch.
+pub type Locator = u64;
+/// The bits of that offset. They admit batches of 1 MiB and a log that has written 64 PiB.
 const OFFSET_BITS: u32 = 21;
 
 /// Fills a buffer from this byte of a slot on.
 pub type ReadSlot<'a> = &'a mut dyn FnMut(u32, usize, &mut [u8]) -> io::Result<()>;
 
-/// The segments of a log at one moment. Replaying them yields the node's state at that moment.
+/// Where a segment was at one moment. Compaction may free its slot at any time.
 #[derive(Debug)]
-pub struct PinnedLog {
+pub struct SegmentView {
     geometry: Geometry,
     log: u64,
-    first: u64,
-    /// The slots of the segments from `first` on.
-    slots: Vec<u32>,
-    /// The elements of `slots` as a set, for the writer's lookups.
-    slot_set: BTreeSet<u32>,
-    /// Where the last segment ends.
+    number: u64,
+    slot: u32,
+    /// Where its batches end.
     end: usize,
 }
 
-impl PinnedLog {
-    pub(super) fn new(geometry: Geometry, log: u64, first: u64, slots: Vec<u32>, end: usize) -> Self {
-        Self { geometry, log, first, slot_set: slots.iter().copied().collect(), slots, end }
-    }
-
-    pub(super) fn has_slot(&self, slot: u32) -> bool {
-        self.slot_set.contains(&slot)
+impl SegmentView {
+    pub(super) fn new(geometry: Geometry, log: u64, number: u64, slot: u32, end: usize) -> Self {
+        Self { geometry, log, number, slot, end }
     }
 
     /// The slot and offset of an entry, whose locator must lie in [`Self::range`].
@@ -46,13 +38,13 @@ impl PinnedLog {
         let segment_bytes = self.geometry.segment_bytes();
         let batch = (entry >> OFFSET_BITS) * PAGE_BYTES as u64;
         let at = batch % segment_bytes as u64 + BATCH_HEAD_BYTES as u64 + entry % (1 << OFFSET_BITS);
-        Location { slot: self.slots[(batch / segment_bytes as u64 - self.first) as usize], at: at as u32 }
+        Location { slot: self.slot, at: at as u32 }
     }
 
     /// The locators of its entries.
     #[must_use]
     pub fn range(&self) -> Range<Locator> {
-        self.locator(self.first, PAGE_BYTES)..self.locator(self.first + self.slots.len() as u64 - 1, self.end)
+        self.locator(self.number, PAGE_BYTES)..self.locator(self.number, self.end)
     }
 
     fn locator(&self, segment: u64, at: usize) -> Locator {
@@ -60,11 +52,11 @@ impl PinnedLog {
     }
 }
 
-/// Reads a pinned log one batch at a time.
-pub struct PinnedReader<'a> {
-    pinned: &'a PinnedLog,
+/// Reads a segment one batch at a time.
+pub struct SegmentReader<'a> {
+    view: &'a SegmentView,
     read: ReadSlot<'a>,
-    /// The header of the segment that was read last.
+    /// The segment's header, once it is read.
     head: Option<SegmentHeader>,
     /// The locators of the batch that was read last and of its successor.
     batch: Range<Locator>,
@@ -73,10 +65,10 @@ pub struct PinnedReader<'a> {
     corrects: bool,
 }
 
-impl<'a> PinnedReader<'a> {
+impl<'a> SegmentReader<'a> {
     /// A reader that has read nothing yet.
-    pub fn new(pinned: &'a PinnedLog, read: ReadSlot<'a>) -> Self {
-        Self { pinned, read, head: None, batch: 0..0, entries: Vec::new(), read_bytes: 0, corrects: false }
+    pub fn new(view: &'a SegmentView, read: ReadSlot<'a>) -> Self {
+        Self { view, read, head: None, batch: 0..0, entries: Vec::new(), read_bytes: 0, corrects: false }
     }
 
     /// Makes the reader correct batches by their parity. That hides the damage, so use it only on a segment about to be
@@ -95,7 +87,7 @@ impl<'a> PinnedReader<'a> {
     /// Whether it has read as much as one request may.
     #[must_use]
     pub fn has_read_enough(&self) -> bool {
-        self.pinned.geometry.request_read_bytes_max() <= self.read_bytes
+        self.view.geometry.request_read_bytes_max() <= self.read_bytes
     }
 
     /// Whether a locator is in the batch that was read last.
@@ -117,13 +109,13 @@ impl<'a> PinnedReader<'a> {
     }
 
     fn read_batch(&mut self, start: Locator) -> Option<()> {
-        self.pinned.range().contains(&start).then_some(())?;
-        let segment_bytes = self.pinned.geometry.segment_bytes();
+        self.view.range().contains(&start).then_some(())?;
+        let segment_bytes = self.view.geometry.segment_bytes();
         let position = (start >> OFFSET_BITS) * PAGE_BYTES as u64;
         let (segment, at) = (position / segment_bytes as u64, (position % segment_bytes as u64) as usize);
-        let slot = self.pinned.slots[(segment - self.pinned.first) as usize];
+        let slot = self.view.slot;
         let mut bytes = vec![0; PAGE_BYTES];
-        if self.head.is_none_or(|head| head.segment != segment) {
+        if self.head.is_none() {
             (self.read)(slot, 0, &mut bytes).ok()?;
             let Page::Header(head) = Page::decode(&bytes) else { return None };
             self.head = Some(head);
@@ -132,7 +124,7 @@ impl<'a> PinnedReader<'a> {
         let fits = |length: &usize| at + length <= segment_bytes && *length <= 1 << OFFSET_BITS;
         bytes.resize(BatchHead::claimed_bytes(&bytes).filter(fits)?, 0);
         (self.read)(slot, at + PAGE_BYTES, &mut bytes[PAGE_BYTES..]).ok()?;
-        let place = Place { log: self.pinned.log, generation: self.head?.generation, position };
+        let place = Place { log: self.view.log, generation: self.head?.generation, position };
         let (head, entries) = match BatchHead::decode(place, &bytes) {
             None if self.corrects => {
                 BatchHead::correct(place, &mut bytes)?;
@@ -141,9 +133,9 @@ impl<'a> PinnedReader<'a> {
             decoded => decoded?,
         };
         let next = if head.is_last {
-            self.pinned.locator(segment + 1, PAGE_BYTES)
+            self.view.locator(segment + 1, PAGE_BYTES)
         } else {
-            self.pinned.locator(segment, at + bytes.len())
+            self.view.locator(segment, at + bytes.len())
         };
         (self.batch, self.entries) = (start..next, entries.to_vec());
         self.read_bytes += bytes.len();
@@ -151,27 +143,24 @@ impl<'a> PinnedReader<'a> {
     }
 }
 
-impl Entry<'_> {
-    /// What this entry, at this locator, does to the records.
+impl Log {
+    /// The numbers of the segments, as of the last fsync.
     #[must_use]
-    pub fn change(&self, locator: Locator) -> Option<Change> {
-        match *self {
-            Self::Record { key, version, value, .. } => {
-                Some(Change::Stored { key, record: Newest { version, locator, has_value: value.is_some() } })
-            }
-            Self::Gone { key } => Some(Change::Purged(key)),
-            Self::Forgotten { partitions_log2, partition } => {
-                Some(Change::Dropped { partitions_log2, partition })
-            }
-            Self::Done { .. }
-            | Self::Cluster { .. }
-            | Self::Strict { .. }
-            | Self::Floor { .. }
-            | Self::Unreplicated { .. }
-            | Self::Receipts { .. }
-            | Self::LateValue { .. }
-            | Self::StrictNote { .. }
-            | Self::Number { .. } => None,
-        }
+    pub fn segment_numbers(&self) -> Range<u64> {
+        let extent = self.extent.lock();
+        extent.first..extent.first + extent.slots.len() as u64
+    }
+
+    /// The fsynced part of a segment; `None` if the log does not have that segment.
+    #[must_use]
+    pub fn segment_view(&self, number: u64) -> Option<SegmentView> {
+        let extent = self.extent.lock();
+        let slot = extent.slot_of(number)?;
+        let end = if number + 1 == extent.first + extent.slots.len() as u64 {
+            extent.end
+        } else {
+            self.geometry.segment_bytes()
+        };
+        Some(SegmentView::new(self.geometry, extent.log, number, slot, end))
     }
 }
