@@ -3,7 +3,6 @@
 //! I/O.
 
 use crate::sync::Mutex;
-use serde_json::{Value, json};
 use std::collections::VecDeque;
 
 /// The number of recent events that a node keeps.
@@ -66,14 +65,10 @@ impl Recent {
         events.push_back((unix_ms, event));
     }
 
-    /// The recent events as JSON, the newest first.
+    /// The recent events with their Unix times in milliseconds, the newest first.
     #[must_use]
-    pub fn to_json(&self) -> Vec<Value> {
-        let one = |(unix_ms, event): &(u64, Event)| {
-            let Event { level, name, text } = event;
-            json!({ "unix_ms": unix_ms, "level": level.name(), "event": name, "text": text })
-        };
-        self.events.lock().iter().rev().map(one).collect()
+    pub fn latest(&self) -> Vec<(u64, Event)> {
+        self.events.lock().iter().rev().cloned().collect()
     }
 }
 
@@ -86,8 +81,8 @@ mod tests {
         let recent = Recent::default();
         let event = |text: String| Event { level: Level::Info, name: "memory", text };
         (0..100).for_each(|number| recent.keep(number, event(number.to_string())));
-        let told = recent.to_json();
+        let told = recent.latest();
         assert_eq!(told.len(), KEPT_MAX);
-        assert_eq!((&told[0]["unix_ms"], &told[0]["text"]), (&99.into(), &"99".into()));
+        assert_eq!((told[0].0, told[0].1.text.as_str()), (99, "99"));
     }
 }

@@ -113,7 +113,6 @@ struct AdminState {
     routes: OnceLock<Routes>,
     /// See [`Admin::set_resolving`].
     is_resolving: AtomicBool,
-    has_legacy_metrics: AtomicBool,
     closer: Closer,
     stop: AtomicBool,
 }
@@ -147,7 +146,6 @@ impl Admin {
             options,
             routes: OnceLock::new(),
             is_resolving: AtomicBool::new(false),
-            has_legacy_metrics: AtomicBool::new(false),
             closer,
             stop: AtomicBool::new(false),
         });
@@ -174,11 +172,6 @@ impl Admin {
     /// Sets whether the node, which does not exist yet, waits for DNS rather than for its data.
     pub fn set_resolving(&self, is_resolving: bool) {
         self.shared.is_resolving.store(is_resolving, Ordering::Relaxed);
-    }
-
-    /// Sets whether `/metrics` includes the counters without `_total`, as it does by default.
-    pub fn set_legacy_metrics(&self, is_on: bool) {
-        self.shared.has_legacy_metrics.store(is_on, Ordering::Relaxed);
     }
 
     /// Where it listens.
@@ -242,9 +235,7 @@ impl AdminState {
                 tls.credentials.audit.count(Metric::RefusedPrivilege);
                 Response::text(403, "the metrics token may only read /metrics, /stats, /cluster.json and /\n")
             }
-            Some(routes) => {
-                routes.answer(&request, &transport.stream, self.has_legacy_metrics.load(Ordering::Relaxed))
-            }
+            Some(routes) => routes.answer(&request, &transport.stream),
             None if request.path == "/healthz" => Response::text(200, "ok\n"),
             None if self.is_resolving.load(Ordering::Relaxed) => {
                 Response::text(503, "waiting for host names to resolve\n")
@@ -310,18 +301,10 @@ mod tests {
         let (admin, node) = start();
         node.metrics().sheet().add(Metric::Answered, 7);
         assert_eq!(get(&admin, "/healthz"), ("HTTP/1.1 200 OK".into(), "ok\n".into()));
-        assert!(!get(&admin, "/metrics").1.contains("\nviolet_answered 7\n"));
-        admin.set_legacy_metrics(true);
         let (status, metrics) = get(&admin, "/metrics");
         assert_eq!(status, "HTTP/1.1 200 OK");
-        assert!(metrics.contains(
-            "# HELP violet_answered Requests answered by this node, errors included. Unit: requests.\n\
-             # TYPE violet_answered counter\nviolet_answered 7\n"
-        ));
-        assert_eq!(
-            metrics.lines().take_while(|line| !line.contains("violet_build_info")).count(),
-            Metric::ALL.len() * 3
-        );
+        assert!(metrics.contains("# TYPE violet_answered_total counter\nviolet_answered_total 7\n"));
+        assert!(!metrics.contains("\nviolet_answered 7\n"));
         assert_eq!(get(&admin, "/stats").0, "HTTP/1.1 200 OK");
         assert_eq!(get(&admin, "/readyz").0, "HTTP/1.1 503 Service Unavailable");
         assert_eq!(get(&admin, "/nothing").0, "HTTP/1.1 404 Not Found");

@@ -80,7 +80,7 @@ impl Credentials {
 
     fn report(&self) {
         if let Some(node) = self.node.get().and_then(Weak::upgrade) {
-            node.access().set_report(self.status.lock().to_json());
+            node.access().set_report(self.status.lock().report());
         }
     }
 

@@ -1,4 +1,4 @@
-//! The version of Violet's programs. The three published crates have their own, which follows their API.
+//! The version of Violet's programs. The published crates have their own, which follows their API.
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]

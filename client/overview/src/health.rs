@@ -14,16 +14,15 @@ use super::MemoryOwners;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use violet_stats::{Impairment, Memory, Shedding, Stats};
 
 use super::mode::Mode;
 use super::traffic::Traffic;
-use super::{Cluster, Member, State, Strict};
+use super::{Cluster, Member, State, Strict, extend, sentence, shortened, strict};
 
 /// The most characters kept of a member's version string, which is untrusted input.
 const VERSION_CHARS_MAX: usize = 32;
-/// The most characters kept of a reported impairment, or of the reason why a member is not ready.
-const IMPAIRMENT_CHARS_MAX: usize = 400;
 
 /// The health reports of the members that answered one poll.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -51,13 +50,12 @@ struct Report {
     failover_fits: Option<bool>,
     /// Its site, and whether the others have room for that site's copies.
     site_loss: Option<(String, bool)>,
-    retained_members: Option<u64>,
+    retained_members: u64,
     clock_offset_ms: Option<i64>,
     clock_within_limit: Option<bool>,
-    /// A step of its system clock that exceeds the limit.
     strict: Option<Strict>,
     impairment: Option<Impairment>,
-    shedding: Option<shedding::Shedding>,
+    shedding: Option<Shedding>,
     mode: Option<Mode>,
     access: Option<access::Access>,
     /// The member has answered with an error, or only in part.
@@ -84,18 +82,11 @@ struct Report {
     unconfirmed_write: Option<(SocketAddr, u64)>,
 }
 
-/// Why a member cannot do all its work.
-#[derive(Clone, Debug, PartialEq)]
-struct Impairment {
-    cause: String,
-    text: String,
-}
-
 impl Health {
     pub(super) fn parse<'a>(
         members: &[Member],
-        answers: impl Iterator<Item = (SocketAddr, &'a Value)>,
-        mut measure: impl FnMut(SocketAddr, &Value) -> Traffic,
+        answers: impl Iterator<Item = (SocketAddr, &'a Stats)>,
+        mut measure: impl FnMut(SocketAddr, &Stats) -> Traffic,
     ) -> Self {
         let report =
             |(address, stats)| (address, Report { traffic: measure(address, stats), ..Report::parse(stats) });
@@ -215,7 +206,7 @@ impl Health {
     /// How many dead members stay in the layout because their copies would not fit.
     #[must_use]
     pub fn retained_members(&self) -> u64 {
-        self.reported(|report| report.retained_members).max().unwrap_or(0)
+        self.reports.values().map(|report| report.retained_members).max().unwrap_or(0)
     }
 
     /// [`Cluster::to_json`] of the same poll, extended with the health fields and warnings.
@@ -236,16 +227,22 @@ impl Health {
             ..Report::default()
         };
         total.write(&mut object);
-        object["clock_offset_ms_max"] = self.clock_offset_ms_max().into();
-        object["mode"] = self.mode().into();
-        object["warnings"] = self.warnings().iter().map(Warning::to_json).collect();
+        let totals = json!({
+            "clock_offset_ms_max": self.clock_offset_ms_max(),
+            "mode": self.mode(),
+            "warnings": self.warnings().iter().map(Warning::to_json).collect::<Value>(),
+        });
+        extend(&mut object, totals);
         for (index, member) in cluster.members.iter().enumerate() {
             let (report, object) = (self.report(member), &mut object["members"][index]);
             report.write(object);
-            object["clock_offset_ms"] = report.clock_offset_ms.into();
-            object["mode"] = report.mode.map(|mode| mode.text()).into();
-            object["version"] = report.version.into();
-            object["impairment"] = report.impairment.map(|it| it.cause).into();
+            let own = json!({
+                "clock_offset_ms": report.clock_offset_ms,
+                "mode": report.mode.map(|mode| mode.text()),
+                "version": report.version,
+                "impairment": report.impairment.map(|it| it.cause),
+            });
+            extend(object, own);
         }
         object
     }
@@ -259,91 +256,82 @@ impl Health {
     }
 }
 
-impl Impairment {
-    fn parse(impairment: &Value) -> Option<Self> {
-        Some(Self { cause: sentence(&impairment["cause"])?, text: sentence(&impairment["text"])? })
-    }
-}
-
 impl Report {
-    fn parse(stats: &Value) -> Self {
-        let (repair, memory, clock) = (&stats["repair"], &stats["memory"], &stats["clock"]);
-        let mode = Mode::parse(stats);
+    fn parse(stats: &Stats) -> Self {
+        let Stats { repair, memory, clock, .. } = stats;
+        let mode = stats.mode.as_ref().map(Mode::of);
         // A cache exceeds its capacity for a moment before it evicts.
         let clamp = |(live, capacity): (u64, u64)| {
             (if mode.is_some_and(|mode| mode.is_cache) { live.min(capacity) } else { live }, capacity)
         };
-        let cut_links = stats["cut_links"].as_array().into_iter().flatten();
-        let unreachable = stats["tcp_unreachable"].as_array().into_iter().flatten();
-        let member_with =
-            |it: &Value, name: &str| Some((it["member"].as_str()?.parse().ok()?, it[name].as_u64()?));
+        let backups = stats.strict.as_ref().and_then(|strict| strict.backups.as_ref());
         Self {
-            saturated_link: member_with(&stats["links"][0], "saturated_ms"),
-            unconfirmed_write: member_with(&stats["unconfirmed_write"], "age_ms"),
+            saturated_link: stats.links.first().and_then(|link| Some((link.member, link.saturated_ms?))),
+            unconfirmed_write: stats.unconfirmed_write.as_ref().map(|write| (write.member, write.age_ms)),
             mode,
-            access: access::Access::parse(&stats["access"]),
-            shedding: shedding::Shedding::parse(&stats["shedding"]),
-            lacks_statistics: !memory.is_object(),
-            has_wan_slow_start: stats["wan_slow_start"] == true,
-            unready: sentence(&stats["unready"]),
-            no_majority: sentence(&stats["no_majority"]),
-            awaited: sentence(&stats["awaited"]),
-            absent_replicas: sentence(&repair["absent_replicas"]),
-            fallbacks: fallbacks::parse(stats),
-            prunes_by_contact: stats["receipts_missing"] == true
-                || Some(0) < stats["counters"]["values_pruned_by_contact"].as_u64(),
-            wiped_replica: stats["wiped_replica"].as_str().and_then(|address| address.parse().ok()),
-            has_refused_space: stats["counters"]["refused_space"].as_u64().is_some_and(|count| 0 < count),
-            is_disk_full: stats["disk"]["full"] == true || stats["strict"]["backups"]["log_full"] == true,
-            is_listener_bottleneck: stats["listener_bottleneck"] == true,
-            cut_links: cut_links
-                .filter_map(|it| Some((it["member"].as_str()?.parse().ok()?, it["relay"].is_string())))
-                .collect(),
-            tcp_unreachable: unreachable.filter_map(|address| address.as_str()?.parse().ok()).collect(),
-            version: stats["version"]
-                .as_str()
-                .map(|version| version.chars().take(VERSION_CHARS_MAX).collect()),
-            replicas: stats["placement"]["replicas"].as_u64(),
+            access: stats.access.as_ref().map(access::Access::of),
+            shedding: stats.shedding.as_ref().map(|it| Shedding {
+                reason: sentence(&it.reason),
+                text: sentence(&it.text),
+                ..*it
+            }),
+            lacks_statistics: *memory == Memory::default(),
+            has_wan_slow_start: stats.wan_slow_start,
+            unready: stats.unready.as_deref().map(sentence),
+            no_majority: stats.no_majority.as_deref().map(sentence),
+            awaited: stats.awaited.as_deref().map(sentence),
+            absent_replicas: repair.absent_replicas.as_deref().map(sentence),
+            fallbacks: fallbacks::known(&stats.fallbacks),
+            prunes_by_contact: stats.receipts_missing || Some(0) < stats.counter("values_pruned_by_contact"),
+            wiped_replica: stats.wiped_replica,
+            has_refused_space: Some(0) < stats.counter("refused_space"),
+            is_disk_full: stats.disk.as_ref().is_some_and(|it| it.full)
+                || backups.is_some_and(|it| it.is_log_full),
+            is_listener_bottleneck: stats.listener_bottleneck,
+            cut_links: stats.cut_links.iter().map(|link| (link.member, link.relay.is_some())).collect(),
+            tcp_unreachable: stats.tcp_unreachable.clone(),
+            version: stats.version.as_deref().map(|version| shortened(version, VERSION_CHARS_MAX)),
+            replicas: stats.placement.as_ref().map(|placement| placement.replicas),
             traffic: Traffic::default(),
-            under_replicated: repair["under_replicated_partitions"].as_u64(),
-            incomplete: repair["incomplete_partitions"].as_u64(),
-            orphaned: repair["orphaned_partitions"].as_u64(),
-            fill: memory["live_bytes"].as_u64().zip(memory["capacity_bytes"].as_u64()).map(clamp),
-            owners: MemoryOwners::parse(stats),
-            first_owners: MemoryOwners::parse(stats),
-            failover_fits: memory["failover_fits"].as_bool(),
-            site_loss: sentence(&stats["site"]).zip(memory["site_loss_fits"].as_bool()),
-            retained_members: stats["retained_members"].as_u64(),
-            clock_offset_ms: clock["offset_ms"].as_i64(),
-            clock_within_limit: clock["within_limit"].as_bool(),
-            strict: Strict::parse(stats),
-            impairment: Impairment::parse(&stats["impairment"]),
+            under_replicated: repair.under_replicated_partitions,
+            incomplete: repair.incomplete_partitions,
+            orphaned: repair.orphaned_partitions,
+            fill: memory.live_bytes.zip(memory.capacity_bytes).map(clamp),
+            owners: MemoryOwners::of(stats),
+            first_owners: MemoryOwners::of(stats),
+            failover_fits: memory.failover_fits,
+            site_loss: memory.site_loss_fits.map(|fits| (sentence(&stats.site), fits)),
+            retained_members: stats.retained_members,
+            clock_offset_ms: clock.as_ref().map(|clock| clock.offset_ms),
+            clock_within_limit: clock.as_ref().map(|clock| clock.within_limit),
+            strict: stats.strict.clone().map(strict::bounded),
+            impairment: stats
+                .impairment
+                .as_ref()
+                .map(|it| Impairment { cause: sentence(&it.cause), text: sentence(&it.text) }),
         }
     }
 
     /// Writes the fields that the cluster and its members have in common.
     fn write(&self, object: &mut Value) {
-        self.traffic.write(object);
-        object["replicas"] = self.replicas.into();
-        object["under_replicated_partitions"] = self.under_replicated.into();
-        object["incomplete_partitions"] = self.incomplete.into();
-        object["orphaned_partitions"] = self.orphaned.into();
-        object["memory_live_bytes"] = self.fill.map(|(live, _)| live).into();
-        object["memory_capacity_bytes"] = self.fill.map(|(_, capacity)| capacity).into();
-        object["failover_fits"] = self.failover_fits.into();
-        object["clock_within_limit"] = self.clock_within_limit.into();
-        object["strict"] = self.strict.as_ref().map(Strict::to_json).into();
+        let fields = json!({
+            "replicas": self.replicas,
+            "under_replicated_partitions": self.under_replicated,
+            "incomplete_partitions": self.incomplete,
+            "orphaned_partitions": self.orphaned,
+            "memory_live_bytes": self.fill.map(|(live, _)| live),
+            "memory_capacity_bytes": self.fill.map(|(_, capacity)| capacity),
+            "failover_fits": self.failover_fits,
+            "clock_within_limit": self.clock_within_limit,
+            "strict": self.strict.as_ref().map(strict::to_json),
+        });
+        extend(object, fields);
+        extend(object, self.traffic.to_json());
     }
 }
 
-/// A text from the network, without control characters and of bounded length.
-fn sentence(text: &Value) -> Option<String> {
-    Some(text.as_str()?.chars().filter(|it| !it.is_control()).take(IMPAIRMENT_CHARS_MAX).collect())
-}
-
 /// Whether a member reports under-replicated, incomplete or unavailable partitions.
-pub(super) fn lacks_copies(stats: &Value) -> bool {
-    let report = Report::parse(stats);
-    [report.under_replicated, report.incomplete].into_iter().flatten().any(|count| 0 < count)
-        || report.strict.is_some_and(|strict| !strict.is_fully_replicated())
+pub(super) fn lacks_copies(Stats { repair, strict, .. }: &Stats) -> bool {
+    Some(0) < repair.under_replicated_partitions.max(repair.incomplete_partitions)
+        || strict.as_ref().is_some_and(|strict| !strict.is_fully_replicated())
 }

@@ -1,7 +1,8 @@
 //! A cluster overview, aggregated from the membership list and each member's statistics.
 //!
 //! [`Sheet`] builds a [`Cluster`] from GetStats replies without I/O. Between polls it keeps counters, to
-//! compute rates, and last-seen times. [`Watcher`] does the polling and needs only one seed address.
+//! compute rates, and last-seen times. `violet-client` re-exports this crate as `overview`, and adds the
+//! polling. Release builds do not optimise it.
 //!
 //! Site names and event texts come from the network. Escape them before display.
 
@@ -10,19 +11,18 @@ mod memory;
 mod mode;
 mod strict;
 mod traffic;
-mod watcher;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use violet_stats::Stats;
 
 pub use health::{Health, Warning};
 pub use memory::MemoryOwners;
-pub use strict::{Backups, Strict, Voter};
 pub use traffic::Traffic;
-pub use watcher::{Watcher, ask};
+pub use violet_stats::{Backups, Strict, Voter};
 
 /// The longest interval between two polls from which a rate is computed. Older counts do not reflect the current load.
 const RATE_AGE_MAX: Duration = Duration::from_secs(10);
@@ -38,6 +38,8 @@ const EVENT_CHARS_MAX: usize = 500;
 const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 /// The most characters kept of a site name. Nodes allow no more, but other servers may report anything.
 const SITE_CHARS_MAX: usize = 32;
+/// The most characters kept of another reported text, such as the reason why a member is not ready.
+const SENTENCE_CHARS_MAX: usize = 400;
 
 /// An entry in a node's membership list.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -60,6 +62,14 @@ pub struct Answer {
     pub stats: String,
     /// The response time, or `None` if the statistics were read locally or arrived only in part.
     pub after: Option<Duration>,
+}
+
+impl Answer {
+    /// The statistics, unless the member has sent none or only a part.
+    #[must_use]
+    pub fn parse(&self) -> Option<Stats> {
+        Stats::parse(&self.stats)
+    }
 }
 
 /// A member's state.
@@ -218,16 +228,16 @@ impl Sheet {
         seen_by: SocketAddr,
         mut told: Vec<(Listed, Option<Answer>)>,
     ) -> Cluster {
-        watcher::keep_one_per_address(&mut told);
+        keep_one_per_address(&mut told);
         let is_listed = |address: &SocketAddr| told.iter().any(|(listed, _)| listed.address == *address);
         self.seen.retain(|address, _| is_listed(address));
         self.meter.retain(is_listed);
-        let parsed: Vec<(Listed, Option<Duration>, Option<Value>)> = told
+        let parsed: Vec<(Listed, Option<Duration>, Option<Stats>)> = told
             .into_iter()
             .map(|(listed, answer)| {
                 let after = answer.as_ref().and_then(|answer| answer.after);
                 // A reply that is not JSON still shows that the member is alive.
-                (listed, after, answer.map(|answer| serde_json::from_str(&answer.stats).unwrap_or_default()))
+                (listed, after, answer.map(|answer| answer.parse().unwrap_or_default()))
             })
             .collect();
         let down = down_members(parsed.iter().filter_map(|(.., stats)| stats.as_ref()));
@@ -253,18 +263,23 @@ impl Sheet {
         &self.health
     }
 
+    /// Adds to the latest health reports the listed servers that are not among the live members, and whether each answers.
+    pub fn set_outsiders(&mut self, outsiders: Vec<(SocketAddr, bool)>) {
+        self.health.outsiders = outsiders;
+    }
+
     fn answering(
         &mut self,
         now: Duration,
         listed: &Listed,
         reply: Option<Duration>,
-        stats: &Value,
+        stats: &Stats,
     ) -> Member {
         let seen = self.seen.entry(listed.address).or_default();
         seen.heard_at = Some(now);
-        seen.site = site_of(stats).unwrap_or_default();
+        seen.site = shortened(&stats.site, SITE_CHARS_MAX);
         let figures = figures(stats).map(|figures| {
-            let counted = requests(stats);
+            let counted = stats.requests();
             let before = seen.requests.replace((now, counted));
             Figures {
                 requests_per_second: before.and_then(|before| rate(before, (now, counted))),
@@ -272,14 +287,13 @@ impl Sheet {
                 ..figures
             }
         });
-        let is = |name: &str| stats[name] == true;
         let state = match () {
-            () if is("leaving") => State::Leaving,
-            () if is("aside") => State::Aside,
-            () if is("catching_up") => State::CatchingUp,
+            () if stats.leaving == Some(true) => State::Leaving,
+            () if stats.aside => State::Aside,
+            () if stats.catching_up => State::CatchingUp,
             () => State::Alive,
         };
-        let replicas = stats["placement"]["replicas"].as_u64().unwrap_or(0);
+        let replicas = stats.placement.as_ref().map_or(0, |placement| placement.replicas);
         let owned = figures.as_ref().and_then(|figures| figures.owned_partitions);
         let own_share = owned.filter(|&(_, all)| 0 < all && 0 < replicas);
         let own_share = own_share.map(|(owned, all)| owned as f64 / (all as f64 * replicas as f64));
@@ -317,6 +331,13 @@ impl Sheet {
     }
 }
 
+/// A dead member's address may have passed to another member. The live one wins.
+fn keep_one_per_address(told: &mut Vec<(Listed, Option<Answer>)>) {
+    let mut taken: BTreeSet<SocketAddr> =
+        told.iter().filter(|(member, _)| member.is_alive).map(|(member, _)| member.address).collect();
+    told.retain(|(member, _)| member.is_alive || taken.insert(member.address));
+}
+
 /// What the members that answered report about one that is down.
 #[derive(Debug, Default)]
 struct Down {
@@ -325,31 +346,40 @@ struct Down {
     site: Option<String>,
 }
 
-fn down_members<'a>(answers: impl Iterator<Item = &'a Value>) -> BTreeMap<SocketAddr, Down> {
+fn down_members<'a>(answers: impl Iterator<Item = &'a Stats>) -> BTreeMap<SocketAddr, Down> {
     let mut all = BTreeMap::<SocketAddr, Down>::new();
-    for one in answers.filter_map(|stats| stats["down"].as_array()).flatten() {
-        if let Some(address) = one["address"].as_str().and_then(|address| address.parse().ok()) {
-            let down = all.entry(address).or_default();
-            down.time = down.time.max(one["seconds"].as_u64().map(Duration::from_secs));
-            down.site = down.site.take().or_else(|| site_of(one));
-        }
+    for one in answers.flat_map(|stats| &stats.down) {
+        let down = all.entry(one.address).or_default();
+        down.time = down.time.max(one.seconds.map(Duration::from_secs));
+        down.site = down.site.take().or_else(|| Some(shortened(one.site.as_ref()?, SITE_CHARS_MAX)));
     }
     all
 }
 
-fn site_of(member: &Value) -> Option<String> {
-    Some(member["site"].as_str()?.chars().take(SITE_CHARS_MAX).collect())
+fn shortened(text: &str, chars_max: usize) -> String {
+    text.chars().take(chars_max).collect()
 }
 
-/// Parses the events in a member's statistics, skipping malformed entries.
-fn events_of(member: SocketAddr, stats: &Value) -> impl Iterator<Item = Event> {
-    let event = move |one: &Value| {
-        let text = |name: &str| Some(one[name].as_str()?.chars().take(EVENT_CHARS_MAX).collect::<String>());
-        let unix_ms = one["unix_ms"].as_u64().filter(|unix_ms| *unix_ms <= UNIX_MS_MAX)?;
-        let level = Level::ALL.into_iter().find(|level| one["level"] == level.name())?;
-        Some(Event { unix_ms, level, name: text("event")?, member, others: 0, text: text("text")? })
+/// A text from the network, without control characters and of bounded length.
+fn sentence(text: &str) -> String {
+    text.chars().filter(|it| !it.is_control()).take(SENTENCE_CHARS_MAX).collect()
+}
+
+/// The events in a member's statistics, without those of an impossible time or an unknown level.
+fn events_of(member: SocketAddr, stats: &Stats) -> impl Iterator<Item = Event> {
+    let event = move |one: &violet_stats::Event| {
+        let level = Level::ALL.into_iter().find(|level| one.level == level.name())?;
+        let [name, text] = [&one.event, &one.text].map(|text| shortened(text, EVENT_CHARS_MAX));
+        (one.unix_ms <= UNIX_MS_MAX).then_some(Event {
+            unix_ms: one.unix_ms,
+            level,
+            name,
+            member,
+            others: 0,
+            text,
+        })
     };
-    stats["events"].as_array().into_iter().flatten().take(EVENTS_EACH_MAX).filter_map(event)
+    stats.events.iter().take(EVENTS_EACH_MAX).filter_map(event)
 }
 
 /// Merges events that several members report at about the same time, such as a node failure, and sorts them newest first.
@@ -372,28 +402,18 @@ fn merged(mut told: Vec<Event>) -> Vec<Event> {
     events
 }
 
-fn figures(stats: &Value) -> Option<Figures> {
-    let memory = |name: &str| stats["memory"][name].as_u64();
-    let (placement, repair) = (&stats["placement"], &stats["repair"]);
+fn figures(stats: &Stats) -> Option<Figures> {
+    let Stats { memory, placement, repair, impairment, .. } = stats;
     Some(Figures {
         requests_per_second: None,
         reply: None,
-        memory_used_bytes: memory("used_bytes")?,
-        memory_budget_bytes: memory("budget_bytes")?,
-        keys: memory("keys")?,
-        hints: memory("hints")?,
-        owned_partitions: placement["owned"].as_u64().zip(placement["partitions"].as_u64()),
-        is_settled: repair["unsettled"] == 0 && !health::lacks_copies(stats) && stats["impairment"].is_null(),
+        memory_used_bytes: memory.used_bytes,
+        memory_budget_bytes: memory.budget_bytes,
+        keys: memory.keys?,
+        hints: memory.hints,
+        owned_partitions: placement.as_ref().map(|placement| (placement.owned, placement.partitions)),
+        is_settled: repair.unsettled == Some(0) && !health::lacks_copies(stats) && impairment.is_none(),
     })
-}
-
-/// A member's total of GET, PUT and REMOVE requests, which excludes monitoring requests.
-fn requests(stats: &Value) -> u64 {
-    let counted = |name: &str| stats["counters"][name].as_u64().unwrap_or(0);
-    ["requests_get", "requests_put", "requests_remove"]
-        .map(counted)
-        .iter()
-        .fold(0, |sum, count| sum.saturating_add(*count))
 }
 
 /// The rate per second between two (time, count) samples; `None` if the counter was reset, or the interval is zero or too
@@ -505,24 +525,30 @@ impl Member {
         let has_left = self.state == State::Left;
         // Report a member that has left as "down", so that scripts need only one state for absent members.
         let state = if has_left { State::Down } else { self.state };
-        let mut member = json!({
+        let figures = self.figures.as_ref();
+        let reply = figures.and_then(|figures| figures.reply);
+        let rate = figures.and_then(|figures| figures.requests_per_second);
+        json!({
             "address": self.address.to_string(),
             "site": self.site,
             "state": state.name(),
             "left": has_left,
             "state_seconds": self.state_for.map(|time| time.as_secs()),
             "owned_share": self.owned_share.map(|share| rounded(share, 4)),
-        });
-        let figures = self.figures.as_ref();
-        let reply = figures.and_then(|figures| figures.reply);
-        let rate = figures.and_then(|figures| figures.requests_per_second);
-        member["requests_per_second"] = rate.map(|rate| rounded(rate, 1)).into();
-        member["reply_ms"] = reply.map(|time| rounded(time.as_secs_f64() * 1e3, 3)).into();
-        member["memory_used_bytes"] = figures.map(|figures| figures.memory_used_bytes).into();
-        member["memory_budget_bytes"] = figures.map(|figures| figures.memory_budget_bytes).into();
-        member["keys"] = figures.map(|figures| figures.keys).into();
-        member["hints"] = figures.map(|figures| figures.hints).into();
-        member
+            "requests_per_second": rate.map(|rate| rounded(rate, 1)),
+            "reply_ms": reply.map(|time| rounded(time.as_secs_f64() * 1e3, 3)),
+            "memory_used_bytes": figures.map(|figures| figures.memory_used_bytes),
+            "memory_budget_bytes": figures.map(|figures| figures.memory_budget_bytes),
+            "keys": figures.map(|figures| figures.keys),
+            "hints": figures.map(|figures| figures.hints),
+        })
+    }
+}
+
+/// Adds the fields of one JSON object to another.
+fn extend(object: &mut Value, fields: Value) {
+    if let (Value::Object(object), Value::Object(fields)) = (object, fields) {
+        object.extend(fields);
     }
 }
 

@@ -1,6 +1,7 @@
 //! A node's memory by owner, for the tools that explain its growth.
 
 use serde_json::Value;
+use violet_stats::Stats;
 
 /// The bytes that each of [`MemoryOwners::NAMES`] holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -10,11 +11,16 @@ impl MemoryOwners {
     /// The storage engine, the completion records, and the writes that wait for hinted handoff.
     pub const NAMES: [&str; 3] = ["engine", "reply cache", "hints"];
 
-    /// Reads them from the reply to STATS, if it has them.
+    /// Takes them from a node's statistics, if those have them.
+    #[must_use]
+    pub fn of(Stats { memory, .. }: &Stats) -> Option<Self> {
+        Some(Self([memory.engine_bytes?, memory.reply_cache_bytes, memory.hint_bytes]))
+    }
+
+    /// Like [`Self::of`], from untyped JSON.
     #[must_use]
     pub fn parse(stats: &Value) -> Option<Self> {
-        let bytes = |name: &str| stats["memory"][name].as_u64();
-        Some(Self([bytes("engine_bytes")?, bytes("reply_cache_bytes")?, bytes("hint_bytes")?]))
+        Self::of(&Stats::parse(&stats.to_string())?)
     }
 
     /// The owner that has grown most since `earlier`, and by how many bytes. `None` if none has grown.

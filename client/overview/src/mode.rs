@@ -1,7 +1,5 @@
 //! What kind of store a member is, in words for `top`, `health` and the web page.
 
-use serde_json::Value;
-
 /// The settings that decide what a member guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mode {
@@ -14,22 +12,20 @@ pub(super) struct Mode {
 }
 
 impl Mode {
-    /// `None` if the statistics lack it.
-    pub(super) fn parse(stats: &Value) -> Option<Self> {
-        let mode = &stats["mode"];
-        Some(Self {
-            is_strict: mode["consistency"].as_str()? == "strict",
-            is_cache: mode["when_full"] == "evict",
-            has_values_on_disk: mode["values"] == "disk",
-            durability: match mode["durability"].as_str()? {
+    pub(super) fn of(mode: &violet_stats::Mode) -> Self {
+        Self {
+            is_strict: mode.is_strict(),
+            is_cache: mode.when_full == "evict",
+            has_values_on_disk: mode.values == "disk",
+            durability: match mode.durability.as_str() {
                 "none" => "memory only",
                 "buffered" => "buffered log",
                 "sync" => "fsync before reply",
                 _ => "unknown durability",
             },
-            replicas: mode["replicas"].as_u64()?,
-            backups: mode["backups"].as_u64()?,
-        })
+            replicas: mode.replicas,
+            backups: mode.backups,
+        }
     }
 
     pub(super) fn text(&self) -> String {

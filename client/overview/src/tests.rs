@@ -77,11 +77,11 @@ fn shedding_gets_a_note_for_each_reason_and_no_warning() {
 
 #[test]
 fn a_cut_link_is_named_once_with_both_ends_even_if_one_reports_it() {
-    let cut = |links: &[(u16, Option<&str>)]| {
+    let cut = |links: &[(u16, Option<SocketAddr>)]| {
         let links = links.iter().map(|(other, relay)| json!({ "member": address(*other), "relay": relay }));
         answer(0, |stats| stats["cut_links"] = links.collect())
     };
-    let answers = [cut(&[(2, Some("relay"))]), cut(&[(1, Some("relay")), (3, None)]), well(0)];
+    let answers = [cut(&[(2, Some(address(9)))]), cut(&[(1, Some(address(9))), (3, None)]), well(0)];
     let mut sheet = Sheet::default();
     sheet.add(at(1), address(1), (1..).zip(answers).map(|(number, it)| (listed(number, true), it)).collect());
     let text = format!("{:?}", sheet.health().warnings());
@@ -96,13 +96,13 @@ fn mixed_versions_get_a_note_and_no_warning() {
     let of = |version: &str| answer(0, |stats| stats["version"] = version.into());
     let refusal = Some(Answer { stats: String::new(), after: None });
     for (other, note) in [
-        (of("0.7.0"), None),
+        (of("0.8.0"), None),
         (refusal, None),
         (None, None),
-        (of("0.8.0"), Some("mixed versions: 0.7.0 on 10.0.0.1:1; 0.8.0 on 10.0.0.1:2")),
+        (of("0.9.0"), Some("mixed versions: 0.8.0 on 10.0.0.1:1; 0.9.0 on 10.0.0.1:2")),
     ] {
         let mut sheet = Sheet::default();
-        sheet.add(at(1), address(1), vec![(listed(1, true), of("0.7.0")), (listed(2, true), other)]);
+        sheet.add(at(1), address(1), vec![(listed(1, true), of("0.8.0")), (listed(2, true), other)]);
         assert_eq!(sheet.health().version_note().as_deref(), note);
         assert!(note.is_none() || sheet.health().warnings().is_empty());
     }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use violet_stats::Stats;
 
 use super::{rate, rounded};
 
@@ -59,8 +60,8 @@ pub struct Traffic {
 
 impl Meter {
     /// Records a member's stats and returns its traffic since the previous ones.
-    pub(super) fn measure(&mut self, now: Duration, member: SocketAddr, stats: &Value) -> Traffic {
-        let evictions = stats["counters"]["records_evicted"].as_u64();
+    pub(super) fn measure(&mut self, now: Duration, member: SocketAddr, stats: &Stats) -> Traffic {
+        let evictions = stats.counter("records_evicted");
         let counters = Counters { at: now, errors: errors(stats), evictions, counts: Counts::parse(stats) };
         let before = self.0.insert(member, counters.clone());
         before.and_then(|before| counters.since(&before)).unwrap_or_default()
@@ -85,16 +86,15 @@ impl Counters {
 }
 
 impl Counts {
-    fn parse(stats: &Value) -> Self {
-        let buckets = |list: &Value| std::array::from_fn(|bit| list[bit].as_u64().unwrap_or(0));
-        let all = &stats["latencies_log2_ns"];
+    fn parse(stats: &Stats) -> Self {
+        let buckets = |list: &[u64]| std::array::from_fn(|bit| list.get(bit).copied().unwrap_or(0));
+        let all = stats.latencies_log2_ns.clone().unwrap_or_default();
         Self {
-            received: buckets(&all["get"]),
-            remote_reads: buckets(&all["remote_read"]),
-            commits: buckets(&all["commit"]),
-            fsyncs: buckets(&all["fsync"]),
-            hits_and_misses: ["read_hits", "read_misses"]
-                .map(|name| stats["counters"][name].as_u64().unwrap_or(0)),
+            received: buckets(&all.get),
+            remote_reads: buckets(&all.remote_read),
+            commits: buckets(&all.commit),
+            fsyncs: buckets(&all.fsync),
+            hits_and_misses: ["read_hits", "read_misses"].map(|name| stats.counter(name).unwrap_or(0)),
         }
     }
 
@@ -173,14 +173,16 @@ impl Traffic {
         }
     }
 
-    pub(super) fn write(&self, object: &mut Value) {
-        object["errors_per_second"] = self.errors_per_second.map(|rate| rounded(rate, 1)).into();
-        object["latency_p50_ms"] = self.latency_ms(0.5).into();
-        object["latency_p99_ms"] = self.latency_ms(0.99).into();
-        object["commit_p99_ms"] = self.commit_ms(0.99).into();
-        object["fsync_p99_ms"] = self.fsync_ms(0.99).into();
-        object["hit_ratio"] = self.hit_ratio().map(|ratio| rounded(ratio, 4)).into();
-        object["evictions_per_second"] = self.evictions_per_second.map(|rate| rounded(rate, 1)).into();
+    pub(super) fn to_json(&self) -> Value {
+        json!({
+            "errors_per_second": self.errors_per_second.map(|rate| rounded(rate, 1)),
+            "latency_p50_ms": self.latency_ms(0.5),
+            "latency_p99_ms": self.latency_ms(0.99),
+            "commit_p99_ms": self.commit_ms(0.99),
+            "fsync_p99_ms": self.fsync_ms(0.99),
+            "hit_ratio": self.hit_ratio().map(|ratio| rounded(ratio, 4)),
+            "evictions_per_second": self.evictions_per_second.map(|rate| rounded(rate, 1)),
+        })
     }
 }
 
@@ -197,9 +199,9 @@ fn quantile_ms(counts: [f64; BUCKETS_MAX], quantile: f64) -> Option<f64> {
 }
 
 /// The requests that a member failed to serve, or `None` if it reports no ledger.
-fn errors(stats: &Value) -> Option<u64> {
-    let lost = stats["ledger"]["lost"].as_object()?.iter();
+fn errors(stats: &Stats) -> Option<u64> {
+    let lost = stats.ledger.as_ref()?.lost.iter();
     let failed = lost.filter(|(name, _)| name.starts_with("shed_") || ERRORS.contains(&name.as_str()));
-    let counts = failed.map(|(_, count)| count).chain([&stats["counters"]["refused_space"]]);
-    Some(counts.filter_map(Value::as_u64).fold(0, u64::saturating_add))
+    let counts = failed.map(|(_, count)| *count).chain(stats.counter("refused_space"));
+    Some(counts.fold(0, u64::saturating_add))
 }

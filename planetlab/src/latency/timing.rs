@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use violet_client::{Client, Key, Placement};
+use violet_stats::Stats;
 
 use super::dataset;
 use super::distances::Distances;
@@ -42,8 +42,8 @@ impl Round {
     /// Runs and times the round. Course-protocol requests go to the `local` node.
     pub fn time(&self, mut library: Client, local: SocketAddr) -> Result<Timings> {
         let placement = library.fetch_placement(local)?;
-        let stats: Value = serde_json::from_str(&library.stats(local)?)?;
-        let is_strict = stats["mode"]["consistency"] == "strict";
+        let stats = Stats::parse(&library.stats(local)?).context("the node's statistics are malformed")?;
+        let is_strict = stats.mode.is_some_and(|mode| mode.is_strict());
         let distances = Distances::measure(&placement)?;
         let mut caller = Caller {
             round: self,

@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::Result;
 use violet_client::Operation;
 use violet_results::words;
+use violet_stats::Stats;
 
 use super::OWN_SETTINGS;
 use super::keeper::{Paths, PidFile, boot};
@@ -45,13 +46,12 @@ pub fn host(dir: &Path) -> Result<HostSetup> {
 fn relayed_links(dir: &Path, file: &PidFile) -> Option<BTreeSet<String>> {
     let (mut client, address) = own_client(file.listen.parse().ok()?, &Paths::of(dir));
     let stats = client.poll(&[address], Operation::GetStats).pop()?.ok()?.reply.text()?;
-    relayed_in(&serde_json::from_str(&stats).ok()?)
+    relayed_in(&Stats::parse(&stats)?)
 }
 
-fn relayed_in(stats: &serde_json::Value) -> Option<BTreeSet<String>> {
-    let own = stats["address"].as_str()?;
-    let relayed = stats["cut_links"].as_array()?.iter().filter(|link| link["relay"].is_string());
-    let others = relayed.filter_map(|link| link["member"].as_str());
+fn relayed_in(stats: &Stats) -> Option<BTreeSet<String>> {
+    let own = stats.address?;
+    let others = stats.cut_links.iter().filter(|link| link.relay.is_some()).map(|link| link.member);
     Some(others.map(|other| format!("{} and {}", own.min(other), own.max(other))).collect())
 }
 
@@ -93,11 +93,14 @@ mod tests {
     #[test]
     fn both_ends_give_a_relayed_link_one_name() {
         let links = |own: &str, other: &str| {
-            let links =
-                serde_json::json!([{ "member": other, "relay": "c:1" }, { "member": "d:1", "relay": null }]);
-            Vec::from_iter(relayed_in(&serde_json::json!({ "address": own, "cut_links": links })).unwrap())
+            let links = serde_json::json!([{ "member": other, "relay": "10.0.0.3:1" }, { "member": "10.0.0.4:1", "relay": null }]);
+            let stats = serde_json::json!({ "address": own, "cut_links": links }).to_string();
+            Vec::from_iter(relayed_in(&Stats::parse(&stats).unwrap()).unwrap())
         };
-        assert_eq!([links("a:1", "b:1"), links("b:1", "a:1")], [["a:1 and b:1"]; 2]);
+        assert_eq!(
+            [links("10.0.0.1:1", "10.0.0.2:1"), links("10.0.0.2:1", "10.0.0.1:1")],
+            [["10.0.0.1:1 and 10.0.0.2:1"]; 2]
+        );
     }
 
     #[test]

@@ -214,7 +214,7 @@ fn run_node(
     let mut own = listen.parse().ok().map(|address| super::on_host::own_client(address, paths));
     let owners = move || {
         let (client, address) = own.as_mut()?;
-        MemoryOwners::parse(&serde_json::from_str(&overview::ask(client, &[*address]).pop()??.stats).ok()?)
+        MemoryOwners::of(&overview::ask(client, &[*address]).pop()??.parse()?)
     };
     // The sampler thread is not joined; it ends with the node or with this process.
     std::thread::spawn(move || crate::memory::record(&node_dir, child, owners));

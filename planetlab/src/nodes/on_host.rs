@@ -20,6 +20,7 @@ use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use violet_client::members::key;
 use violet_client::{Client, Format, Operation};
+use violet_stats::Stats;
 
 /// How long a node may take to say that it is ready.
 const READY_TIME_MAX: Duration = Duration::from_secs(15);
@@ -399,19 +400,9 @@ fn ask(address: SocketAddr, paths: &Paths, status: &mut Status) {
         status.members = Some(members.lines().count());
         status.members_alive = Some(members.lines().filter(|line| line.ends_with(" alive")).count());
     }
-    let stats =
-        poll(Operation::GetStats).and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
-    if let Some(stats) = stats {
-        let count = |pointer: &str| stats.pointer(pointer).and_then(serde_json::Value::as_u64);
-        let requests =
-            ["get", "put", "remove"].map(|name| count(&format!("/counters/requests_{name}")).unwrap_or(0));
-        status.requests = Some(requests.iter().sum());
-        let is_catching_up = stats.get("catching_up").and_then(serde_json::Value::as_bool);
-        status.is_settled = Some(
-            is_catching_up == Some(false)
-                && count("/memory/hints") == Some(0)
-                && count("/repair/unsettled") == Some(0),
-        );
+    if let Some(stats) = poll(Operation::GetStats).and_then(|text| Stats::parse(&text)) {
+        status.requests = Some(stats.requests());
+        status.is_settled = Some(stats.is_settled() && stats.memory.hints == 0);
     }
 }
 

@@ -53,17 +53,17 @@ pub(super) fn text() -> String {
 }
 
 /// The process's CPU time and resident memory, for STATS. A test client on another host has no other way to learn them.
-pub(crate) fn usage() -> serde_json::Value {
+pub(crate) fn usage() -> violet_stats::Process {
     /// It reveals a restart, which a PID in a container does not. JSON's readers keep 53 bits.
     static INSTANCE: std::sync::LazyLock<u64> =
         std::sync::LazyLock::new(|| std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    serde_json::json!({
-        "instance": *INSTANCE,
-        "cpu_ns": cpu.tv_sec * 1_000_000_000 + cpu.tv_nsec,
-        "resident_bytes": named(&status, "VmRSS:").map(|kib| kib as u64 * 1024),
-    })
+    violet_stats::Process {
+        cpu_ns: (cpu.tv_sec * 1_000_000_000 + cpu.tv_nsec) as u64,
+        instance: Some(*INSTANCE),
+        resident_bytes: named(&status, "VmRSS:").map(|kib| kib as u64 * 1024),
+    }
 }
 
 fn wakeups() -> Option<f64> {

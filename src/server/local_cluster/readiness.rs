@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use violet_client::{Client, overview};
+use violet_stats::Stats;
 
 /// The nodes that have yet to report that they are ready.
 pub(super) struct Readiness {
@@ -46,18 +47,14 @@ pub(super) struct Count {
 impl Count {
     /// Polls these nodes, with `None` for each that sends no statistics.
     pub(super) fn poll(client: &mut Client, nodes: &[SocketAddr]) -> Vec<Option<Self>> {
-        overview::ask(client, nodes).into_iter().map(|answer| Self::parse(&answer?.stats)).collect()
+        overview::ask(client, nodes).into_iter().map(|answer| Self::of(&answer?.parse()?)).collect()
     }
 
-    fn parse(stats: &str) -> Option<Self> {
-        let stats: serde_json::Value = serde_json::from_str(stats).ok()?;
-        let members = usize::try_from(stats["members_alive"].as_u64()?).ok()?;
+    fn of(stats: &Stats) -> Option<Self> {
+        let members = usize::try_from(stats.members_alive).ok().filter(|members| 0 < *members)?;
         // Lost partitions wait for `violet-client recover`, which may be the command to run.
-        let needs_operator = stats["strict"]["lost_partitions"].as_u64().is_some_and(|lost| 0 < lost);
-        let settled = needs_operator
-            || (stats["catching_up"] == false
-                && stats["repair"]["unsettled"] == 0
-                && stats["unmeasured_links"].as_u64().unwrap_or(0) == 0);
+        let needs_operator = stats.strict.as_ref().is_some_and(|strict| 0 < strict.lost);
+        let settled = needs_operator || (stats.is_settled() && stats.unmeasured_links == 0);
         Some(Self { members, settled })
     }
 }

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use clap::Args;
-use serde_json::Value;
 use violet_client::{Client, Format, Operation, Reply, Status, servers};
+use violet_stats::Stats;
 
 /// The environment variable in which `violet cluster -- COMMAND` passes the server list of its temporary cluster.
 const ENDING_CLUSTER: &str = "VIOLET_ENDING_CLUSTER";
@@ -85,5 +85,5 @@ fn end_with_this_command(asked: &[SocketAddr]) -> bool {
 /// How many keys a Violet node says that it holds.
 fn keys_of(reply: &Reply) -> Option<u64> {
     let text = reply.text().filter(|_| reply.status == Status::Success)?;
-    serde_json::from_str::<Value>(&text).ok()?.pointer("/memory/keys")?.as_u64()
+    Stats::parse(&text)?.memory.keys
 }

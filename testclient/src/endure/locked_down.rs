@@ -165,10 +165,8 @@ impl Deployment {
         let (begun, addresses) = (Instant::now(), self.nodes.addresses());
         let mut client = self.client(0);
         let is_settled = |answer: Option<Answer>| {
-            let stats: Value = answer.and_then(|it| it.stats.parse().ok()).unwrap_or_default();
-            stats["members_alive"] == addresses.len()
-                && stats["catching_up"] == false
-                && stats["repair"]["unsettled"] == 0
+            let stats = answer.and_then(|it| it.parse()).unwrap_or_default();
+            stats.members_alive == addresses.len() as u64 && stats.is_settled()
         };
         while !overview::ask(&mut client, &addresses).into_iter().all(is_settled) {
             if SETTLED_MAX < begun.elapsed() {

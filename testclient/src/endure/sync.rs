@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use violet_client::{Client, Operation, Status};
+use violet_stats::Stats;
 
 use super::held_back::build;
 use super::kept::{cut_power, directory_of, give_directories};
@@ -93,11 +93,8 @@ fn time_reads(trial: &Trial, time: Duration) -> Result<Vec<Duration>, Finding> {
 fn members_lost(trial: &Trial) -> Result<u64, Finding> {
     let mut client = Client::new(trial.nodes.addresses()).map_err(undecided)?;
     let lost = |node| {
-        let stats: Value =
-            serde_json::from_str(&client.stats(node).map_err(undecided)?).map_err(undecided)?;
-        stats["counters"]["members_lost"]
-            .as_u64()
-            .ok_or_else(|| undecided("a node does not report members_lost"))
+        let stats = Stats::parse(&client.stats(node).map_err(undecided)?).unwrap_or_default();
+        stats.counter("members_lost").ok_or_else(|| undecided("a node does not report members_lost"))
     };
     trial.nodes.addresses().into_iter().map(lost).sum()
 }

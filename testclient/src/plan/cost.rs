@@ -8,16 +8,13 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use serde_json::Value;
 use violet_cli_support::process;
 use violet_client::blocking::Polled;
 use violet_client::{Client, Format, Operation, overview};
+use violet_stats::Stats;
 
 use violet_measure::machine;
 use violet_results::result::Cost;
-
-/// The statistic that differs between two processes at one address.
-const INSTANCE: &str = "/process/instance";
 
 /// Samples the resource usage of a set of servers.
 #[derive(Debug)]
@@ -32,8 +29,8 @@ pub struct Meter {
 pub struct Reading {
     /// The CPU time and the RSS of each known PID; `None` once that process has ended.
     processes: Option<Vec<Option<(u64, u64)>>>,
-    /// Each server's statistics; null if it has none.
-    statistics: Vec<Value>,
+    /// Each server's statistics; the default if it has none.
+    statistics: Vec<Stats>,
 }
 
 impl Meter {
@@ -50,13 +47,12 @@ impl Meter {
     /// Takes a sample.
     pub fn read(&mut self) -> Reading {
         let answers = overview::ask(&mut self.client, &self.servers);
-        let parse = |stats: String| serde_json::from_str(&stats).ok();
         let usage = |pid: &u32| process::cpu_nanos(&[*pid]).zip(process::rss_bytes(*pid));
         Reading {
             processes: self.pids.as_ref().map(|pids| pids.iter().map(usage).collect()),
             statistics: answers
                 .into_iter()
-                .map(|it| it.and_then(|it| parse(it.stats)).unwrap_or_default())
+                .map(|it| it.and_then(|it| it.parse()).unwrap_or_default())
                 .collect(),
         }
     }
@@ -66,15 +62,14 @@ impl Reading {
     /// The usage since the sample `before`; `None` if CPU time or RSS is unknown, or a server has restarted.
     pub fn cost_since(&self, before: &Self) -> Option<Cost> {
         let servers = || self.statistics.iter().zip(&before.statistics);
-        let number = |statistics: &Value, path: &str| statistics.pointer(path)?.as_u64();
-        let has_restarted = |(after, before): (&Value, &Value)| {
-            number(after, INSTANCE).zip(number(before, INSTANCE)).is_some_and(|(new, old)| new != old)
-        };
+        let instance = |stats: &Stats| stats.process.as_ref()?.instance;
+        let has_restarted =
+            |(after, before)| instance(after).zip(instance(before)).is_some_and(|(new, old)| new != old);
         if servers().any(has_restarted) {
             return None;
         }
-        let growth = |path: &str| -> Option<u64> {
-            servers().map(|(after, before)| number(after, path)?.checked_sub(number(before, path)?)).sum()
+        let growth = |number: fn(&Stats) -> Option<u64>| -> Option<u64> {
+            servers().map(|(after, before)| number(after)?.checked_sub(number(before)?)).sum()
         };
         let (processor_nanos, resident_bytes) = match self.processes.as_ref().zip(before.processes.as_ref()) {
             Some((after, before)) => {
@@ -83,16 +78,16 @@ impl Reading {
                 (cpu.sum(), after.iter().map(|usage| Some((*usage)?.1)).sum::<Option<u64>>())
             }
             None => {
-                let resident = self.statistics.iter().map(|it| number(it, "/process/resident_bytes"));
-                (growth("/process/cpu_ns"), resident.sum())
+                let resident = self.statistics.iter().map(|it| it.process.as_ref()?.resident_bytes);
+                (growth(|it| Some(it.process.as_ref()?.cpu_ns)), resident.sum())
             }
         };
         Some(Cost {
             processor_seconds: processor_nanos? as f64 / 1e9,
             resident_bytes: resident_bytes?,
-            datagrams_sent: growth("/counters/send_datagrams"),
-            bytes_sent: growth("/counters/send_bytes"),
-            retransmissions: growth("/counters/retransmissions"),
+            datagrams_sent: growth(|it| it.counter("send_datagrams")),
+            bytes_sent: growth(|it| it.counter("send_bytes")),
+            retransmissions: growth(|it| it.counter("retransmissions")),
         })
     }
 }
@@ -124,7 +119,10 @@ mod tests {
                 "counters": {"send_datagrams": count},
             })
         });
-        Reading { processes: None, statistics: statistics.collect() }
+        Reading {
+            processes: None,
+            statistics: statistics.map(|it| Stats::parse(&it.to_string()).unwrap()).collect(),
+        }
     }
 
     #[test]
@@ -133,7 +131,10 @@ mod tests {
         let cost = reading(&[(Some(1), 12), (None, 23)]).cost_since(&before).unwrap();
         assert_eq!((cost.processor_seconds, cost.resident_bytes), (5.0, 14));
         assert_eq!((cost.datagrams_sent, cost.bytes_sent), (Some(5), None));
-        assert_eq!(Reading { processes: None, statistics: vec![Value::Null; 2] }.cost_since(&before), None);
+        assert_eq!(
+            Reading { processes: None, statistics: vec![Stats::default(); 2] }.cost_since(&before),
+            None
+        );
     }
 
     #[test]

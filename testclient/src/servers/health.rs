@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use serde_json::Value;
 use violet_client::{Client, Format, Key, Operation, Reply, Status};
+use violet_stats::Stats;
 
 /// The minimum polling intervals for member counts and for repair status.
 const COUNT_POLL: Duration = Duration::from_millis(100);
@@ -50,21 +50,21 @@ pub struct Account {
 impl Account {
     /// Reads the JSON of the private statistics command.
     pub fn parse(text: &str) -> Option<Self> {
-        let json: Value = serde_json::from_str(text).ok()?;
-        let number = |path: &str| json.pointer(path).and_then(Value::as_u64).unwrap_or(0);
+        let stats = Stats::parse(text)?;
+        let counter = |name| stats.counter(name).unwrap_or(0);
         Some(Self {
-            catching_up: json.pointer("/catching_up").and_then(Value::as_bool).unwrap_or(false),
-            hints: number("/memory/hints"),
-            unsettled: number("/repair/unsettled"),
-            keys: number("/memory/keys"),
-            tombstones: number("/memory/tombstones"),
-            members_alive: number("/members_alive"),
-            owned_partitions: number("/placement/owned"),
-            bulk_bytes_in: number("/counters/bulk_bytes_in"),
-            bulk_bytes_out: number("/counters/bulk_bytes_out"),
-            writes_applied: number("/counters/writes_applied"),
-            refused_space: number("/counters/refused_space"),
-            cold_reads: number("/counters/cold_reads"),
+            catching_up: stats.catching_up,
+            hints: stats.memory.hints,
+            unsettled: stats.repair.unsettled.unwrap_or(0),
+            keys: stats.memory.keys.unwrap_or(0),
+            tombstones: stats.memory.tombstones,
+            members_alive: stats.members_alive,
+            owned_partitions: stats.placement.as_ref().map_or(0, |placement| placement.owned),
+            bulk_bytes_in: counter("bulk_bytes_in"),
+            bulk_bytes_out: counter("bulk_bytes_out"),
+            writes_applied: counter("writes_applied"),
+            refused_space: counter("refused_space"),
+            cold_reads: counter("cold_reads"),
         })
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use violet_stats::AccessKeyUsage;
 
 use super::warnings::Rule;
 use super::{Health, sentence};
@@ -18,42 +18,31 @@ const ROLES: [&str; 4] = ["cluster", "client", "read-only", "backup"];
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Access {
     settings: BTreeMap<String, String>,
-    keys: Vec<Key>,
+    keys: Vec<AccessKeyUsage>,
     warnings: Vec<String>,
     /// Whether the certificates are valid now, and what is or soon will be wrong with them.
     certificate: Option<(bool, String)>,
     reload_error: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-struct Key {
-    role: String,
-    id: String,
-    requests: u64,
-}
-
 impl Access {
-    pub(super) fn parse(access: &Value) -> Option<Self> {
-        let list = |name: &str| access[name].as_array().into_iter().flatten().take(ENTRIES_MAX);
-        let key = |key: &Value| {
-            Some(Key {
-                role: sentence(&key["role"])?,
-                id: sentence(&key["id"])?,
-                requests: key["requests"].as_u64()?,
-            })
+    pub(super) fn of(access: &violet_stats::Access) -> Self {
+        let key = |key: &AccessKeyUsage| AccessKeyUsage {
+            role: sentence(&key.role),
+            id: sentence(&key.id),
+            ..*key
         };
-        let settings = access["settings"].as_object()?.iter().take(ENTRIES_MAX);
-        Some(Self {
-            settings: settings
-                .filter_map(|(name, value)| sentence(&name.as_str().into()).zip(sentence(value)))
-                .collect(),
-            keys: list("keys").filter_map(key).collect(),
-            warnings: list("warnings").filter_map(sentence).collect(),
-            certificate: access["certificate"]["valid"]
-                .as_bool()
-                .zip(sentence(&access["certificate"]["problem"])),
-            reload_error: sentence(&access["reload_error"]),
-        })
+        let settings = access.settings.iter().take(ENTRIES_MAX);
+        Self {
+            settings: settings.map(|(name, value)| (sentence(name), sentence(value))).collect(),
+            keys: access.keys.iter().take(ENTRIES_MAX).map(key).collect(),
+            warnings: access.warnings.iter().take(ENTRIES_MAX).map(|it| sentence(it)).collect(),
+            certificate: access
+                .certificate
+                .as_ref()
+                .and_then(|it| Some((it.valid, sentence(it.problem.as_ref()?)))),
+            reload_error: access.reload_error.as_deref().map(sentence),
+        }
     }
 
     fn ids(&self, role: &str) -> BTreeSet<&str> {
@@ -195,8 +184,9 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::Traffic;
-    use serde_json::json;
+    use crate::Traffic;
+    use serde_json::{Value, json};
+    use violet_stats::Stats;
 
     fn node(keys: &[&str], settings: &Value) -> Value {
         let keys = Vec::from_iter(keys.iter().map(|id| json!({ "role": "client", "id": id, "requests": 2 })));
@@ -204,7 +194,8 @@ mod tests {
     }
 
     fn verdict(nodes: [Value; 2]) -> String {
-        let stats = nodes.map(|access| json!({ "memory": {}, "access": access }));
+        let stats = nodes.map(|access| json!({ "memory": { "keys": 0 }, "access": access }).to_string());
+        let stats = stats.map(|text| Stats::parse(&text).unwrap());
         let answers = (1..).map(|port| ([10, 0, 0, 1], port).into()).zip(&stats);
         let health = Health::parse(&[], answers, |_, _| Traffic::default());
         let problems = health.warnings().into_iter().map(|it| format!("[{}] {}", it.name, it.text));

@@ -1,7 +1,5 @@
 //! Notes on the members' fallbacks: settings that they changed because a self-test failed, and pruning without receipts.
 
-use serde_json::Value;
-
 use super::Health;
 
 /// Each setting as a member reports it, and what that member has found.
@@ -11,10 +9,9 @@ const FALLBACKS: [(&str, &str); 3] = [
     ("send-segments=off", "UDP GSO bursts are lost"),
 ];
 
-/// The known fallbacks in a member's statistics.
-pub(super) fn parse(stats: &Value) -> Vec<&'static str> {
-    let is_reported =
-        |setting: &&str| stats["fallbacks"].as_array().is_some_and(|all| all.iter().any(|it| it == setting));
+/// Those of a member's fallbacks that this release knows.
+pub(super) fn known(reported: &[String]) -> Vec<&'static str> {
+    let is_reported = |setting: &&str| reported.iter().any(|it| it == setting);
     FALLBACKS.iter().map(|(setting, _)| *setting).filter(is_reported).collect()
 }
 

@@ -3,27 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use serde_json::Value;
-
-use super::{Health, sentence};
-
-/// A member's report. It carries its own description, so that a newer node can add reasons.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Shedding {
-    reason: String,
-    text: String,
-    seconds: u64,
-}
-
-impl Shedding {
-    pub(super) fn parse(shedding: &Value) -> Option<Self> {
-        Some(Self {
-            reason: sentence(&shedding["reason"])?,
-            text: sentence(&shedding["text"])?,
-            seconds: shedding["seconds"].as_u64()?,
-        })
-    }
-}
+use super::Health;
 
 impl Health {
     /// The members with sustained shedding, each with the counter of its main reason, such as `shed_disk`.

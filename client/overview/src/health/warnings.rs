@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::{Health, Report};
-use crate::overview::{Level, State, Strict, Voter};
+use crate::{Level, State, Strict, Voter};
 
 /// A member whose live data exceeds this share of its capacity raises a warning, as in the alert rules.
 const FILL_SHARE_MAX: f64 = 0.85;

@@ -98,8 +98,7 @@ fn ask_all(client: &mut Client, servers: &[SocketAddr], credential: &Credential,
     for (server, answer) in servers.iter().zip(overview::ask(client, servers)) {
         let Some(answer) = answer else { continue };
         // A node accepts bulk connections only under its advertised address.
-        let stats: serde_json::Value = serde_json::from_str(&answer.stats).unwrap_or_default();
-        let node = stats["address"].as_str().and_then(|text| text.parse().ok()).unwrap_or(*server);
+        let node = answer.parse().and_then(|stats| stats.address).unwrap_or(*server);
         best = match (ask(node, credential, request), best) {
             (done @ Outcome::Done { .. }, _) => return done,
             (outcome, best) if best.rank() < outcome.rank() => outcome,

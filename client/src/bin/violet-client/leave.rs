@@ -3,13 +3,12 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use super::dump::KeyFile;
 use super::replicas::{operate, stats_of};
 use super::report::{Failure, Report};
 use violet_client::members::operations::CANCEL_LEAVE;
 use violet_client::{Client, Error, Operation, Server, Status};
+use violet_stats::Stats;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// The other members notice within this time that a node is gone.
@@ -39,14 +38,14 @@ pub fn run(
 ) -> Result<(), Failure> {
     let (name, address) = (&server.name, server.address);
     if arguments.cancel {
-        let advertised = advertised_address(&stats_of(&client.ask(address, Operation::GetStats)?));
+        let advertised = stats_of(&client.ask(address, Operation::GetStats)?).address;
         operate(advertised.unwrap_or(address), &arguments.key.read(list)?, &[CANCEL_LEAVE])?;
         return report.stays(name);
     }
     // Fetch the stats and the placement first: once the leave has begun, a timeout cannot tell a slow node from one
     // that has left or crashed.
     let stats = stats_of(&client.ask(address, Operation::GetStats)?);
-    let advertised = advertised_address(&stats);
+    let advertised = stats.address;
     let placement = match advertised.map(|_| client.fetch_placement(address)) {
         Some(Err(error @ Error::TimedOut { .. })) => return Err(error.into()),
         result => result.and_then(Result::ok),
@@ -77,7 +76,7 @@ pub fn run(
             begun.elapsed().as_secs(),
             &progress(&current, &receivers, silent).unwrap_or_default(),
         );
-        if current["leaving"] == false {
+        if current.leaving == Some(false) {
             return Err(Failure::Refused(format!(
                 "{name} did not leave: its leave was cancelled, or it restarted"
             )));
@@ -92,19 +91,14 @@ pub fn run(
 }
 
 /// The remaining work. The node frees its keys only after the others have copied them.
-fn progress(node: &Value, others: &[Value], silent: Option<SocketAddr>) -> Option<String> {
+fn progress(node: &Stats, others: &[Stats], silent: Option<SocketAddr>) -> Option<String> {
     let silent =
         silent.map(|address| format!("; {address} does not answer, and is not counted")).unwrap_or_default();
-    let to_copy: u64 = others.iter().filter_map(|stats| stats["repair"]["filling_partitions"].as_u64()).sum();
+    let to_copy: u64 = others.iter().map(|stats| stats.repair.filling_partitions).sum();
     Some(format!(
         ": the other members have {to_copy} partitions to copy, and it holds {} keys{silent}",
-        node["memory"]["keys"].as_u64()?
+        node.memory.keys?
     ))
-}
-
-/// The address under which members know the node and under which it accepts bulk connections.
-fn advertised_address(stats: &Value) -> Option<SocketAddr> {
-    stats["address"].as_str()?.parse().ok()
 }
 
 fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
@@ -122,16 +116,15 @@ fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
 }
 
 /// Whether the other members saw a crash rather than a completed leave.
-fn has_failed(client: &mut Client, node: &Value, others: &[SocketAddr]) -> bool {
+fn has_failed(client: &mut Client, node: &Stats, others: &[SocketAddr]) -> bool {
     let begun = Instant::now();
     while begun.elapsed() < CONFIRMED_WITHIN {
         let stats: Vec<_> =
             client.ask_each(others, Operation::GetStats).iter().flatten().map(stats_of).collect();
-        let down = stats.iter().filter_map(|stats| stats["down"].as_array()).flatten();
+        let down = stats.iter().flat_map(|stats| &stats.down);
         // The ID tells the node from a dead member that had its address before.
-        let verdicts: Vec<_> =
-            down.filter(|member| member["id"] == node["id"]).map(|member| &member["left"]).collect();
-        if stats.is_empty() || verdicts.iter().any(|left| **left != false) {
+        let verdicts: Vec<_> = down.filter(|member| member.id == node.id).map(|member| member.left).collect();
+        if stats.is_empty() || verdicts.contains(&true) {
             return false;
         }
         if verdicts.len() == stats.len() {
@@ -145,16 +138,19 @@ fn has_failed(client: &mut Client, node: &Value, others: &[SocketAddr]) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use violet_stats::{Memory, Repair};
 
     #[test]
     fn progress_names_the_partitions_to_copy_and_the_keys_left() {
-        let others = [3, 4].map(|count| json!({ "repair": { "filling_partitions": count } }));
-        let text = progress(&json!({ "memory": { "keys": 9 } }), &others, None).unwrap();
+        let others = [3, 4].map(|count| Stats {
+            repair: Repair { filling_partitions: count, ..Repair::default() },
+            ..Stats::default()
+        });
+        let node = Stats { memory: Memory { keys: Some(9), ..Memory::default() }, ..Stats::default() };
+        let text = progress(&node, &others, None).unwrap();
         assert_eq!(text, ": the other members have 7 partitions to copy, and it holds 9 keys");
-        assert_eq!(progress(&Value::Null, &others, None), None);
-        let text =
-            progress(&json!({ "memory": { "keys": 9 } }), &[], Some(([10, 0, 0, 1], 1).into())).unwrap();
+        assert_eq!(progress(&Stats::default(), &others, None), None);
+        let text = progress(&node, &[], Some(([10, 0, 0, 1], 1).into())).unwrap();
         assert!(text.ends_with("9 keys; 10.0.0.1:1 does not answer, and is not counted"), "{text}");
     }
 }

@@ -86,10 +86,9 @@ pub fn run(
 fn choose_node(client: &mut Client) -> Result<SocketAddr, Failure> {
     let servers = client.servers().to_vec();
     let candidates = servers.iter().zip(overview::ask(client, &servers)).filter_map(|(server, answer)| {
-        let stats: Value = serde_json::from_str(&answer?.stats).unwrap_or_default();
+        let stats = answer?.parse().unwrap_or_default();
         // A node accepts bulk connections only under its advertised address.
-        let node = stats["address"].as_str().and_then(|text| text.parse().ok()).unwrap_or(*server);
-        Some((node, Strict::parse(&stats)))
+        Some((stats.address.unwrap_or(*server), stats.strict))
     });
     // Reversed, so that the first of equal candidates wins.
     let best = candidates.rev().max_by_key(|(_, strict)| strict.as_ref().map(Strict::authority));

@@ -9,13 +9,14 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::dump::KeyFile;
 use super::report::Failure;
 use subscription::{Answers, Subscription};
 use violet_cli_support::text;
 use violet_client::Client;
+use violet_stats::watch::{Question, SlowRequest};
 
 /// Trace steps are held back this long, so that earlier steps on other members can be sorted in.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -57,8 +58,7 @@ pub struct FollowArguments {
 }
 
 /// Formats a hex-encoded key as text if it is printable, and otherwise as `0x` and hex.
-fn shown(hex: &Value) -> String {
-    let hex = hex.as_str().unwrap_or_default();
+fn shown(hex: &str) -> String {
     let digits = |place| u8::from_str_radix(hex.get(place..place + 2).unwrap_or_default(), 16).ok();
     let mut bytes: Vec<u8> = (0..hex.len()).step_by(2).filter_map(digits).collect();
     // The raw format pads keys with zeros.
@@ -87,7 +87,7 @@ fn is_read(written: io::Result<()>) -> Result<bool, Failure> {
 
 /// Prints the keys that are asked for most.
 pub fn hot(client: &mut Client, list: &str, is_json: bool, arguments: &HotArguments) -> Result<(), Failure> {
-    let subscription = Subscription::open(client, list, &arguments.key_file, json!({}))?;
+    let subscription = Subscription::open(client, list, &arguments.key_file, Question::default())?;
     let begun = Instant::now();
     subscription.run(Some(arguments.seconds), |answers, is_last| {
         if is_last && !answers.is_empty() {
@@ -101,11 +101,11 @@ fn print_hot(answers: &Answers, seconds: f64, is_json: bool, keys_max: usize) ->
     let mut keys: BTreeMap<String, [u64; 2]> = BTreeMap::new();
     let mut requests = 0;
     for (_, answer) in answers {
-        requests += answer["requests"].as_u64().unwrap_or_default();
-        for key in answer["hot"].as_array().into_iter().flatten() {
-            let counts = keys.entry(key["key"].as_str().unwrap_or_default().to_owned()).or_default();
-            counts[0] += key["reads"].as_u64().unwrap_or_default();
-            counts[1] += key["writes"].as_u64().unwrap_or_default();
+        requests += answer.requests;
+        for key in &answer.hot {
+            let counts = keys.entry(key.key.clone()).or_default();
+            counts[0] += key.reads;
+            counts[1] += key.writes;
         }
     }
     let mut keys: Vec<(String, [u64; 2])> = keys.into_iter().collect();
@@ -120,7 +120,7 @@ fn print_hot(answers: &Answers, seconds: f64, is_json: bool, keys_max: usize) ->
             json!({ "key_hex": key, "per_second": rate, "reads": reads, "writes": writes, "share_percent": share }).to_string()
         } else {
             let reads = 100.0 * reads as f64 / all.max(1) as f64;
-            format!("{rate:10.0}/s {share:5.1} %  {reads:3.0} % read  {}", shown(&key.into()))
+            format!("{rate:10.0}/s {share:5.1} %  {reads:3.0} % read  {}", shown(&key))
         };
         if !say(&line)? {
             break;
@@ -136,10 +136,10 @@ pub fn slow(
     is_json: bool,
     arguments: &SlowArguments,
 ) -> Result<(), Failure> {
-    let question = json!({ "over_ms": arguments.over_ms });
+    let question = Question { over_ms: Some(arguments.over_ms), ..Question::default() };
     Subscription::open(client, list, &arguments.key_file, question)?.run(arguments.seconds, |answers, _| {
         for (member, answer) in answers {
-            for slow in answer["slow"].as_array().into_iter().flatten() {
+            for slow in &answer.slow {
                 if !say(&slow_line(member, slow, is_json))? {
                     return Ok(false);
                 }
@@ -149,15 +149,15 @@ pub fn slow(
     })
 }
 
-fn slow_line(member: SocketAddr, slow: &Value, is_json: bool) -> String {
+fn slow_line(member: SocketAddr, slow: &SlowRequest, is_json: bool) -> String {
     if is_json {
-        let mut slow = slow.clone();
+        let mut slow = json!(slow);
         slow["member"] = member.to_string().into();
         return slow.to_string();
     }
-    let took = slow["took_ms"].as_f64().unwrap_or_default();
-    let [what, how] = ["request", "how"].map(|name| text::shown(slow[name].as_str().unwrap_or_default()));
-    format!("{took:8.1} ms  {what:8} {}  {member}: {how}", shown(&slow["key"]))
+    let took = slow.took_ms;
+    let [what, how] = [&slow.request, &slow.how].map(|it| text::shown(it));
+    format!("{took:8.1} ms  {what:8} {}  {member}: {how}", shown(&slow.key))
 }
 
 /// Prints a trace of the requests for a key, ordered by the members' timestamps.
@@ -169,14 +169,13 @@ pub fn follow(
     arguments: &FollowArguments,
 ) -> Result<(), Failure> {
     let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-    let subscription = Subscription::open(client, list, &arguments.key_file, json!({ "key": hex }))?;
+    let question = Question { key: Some(hex), ..Question::default() };
+    let subscription = Subscription::open(client, list, &arguments.key_file, question)?;
     let mut steps: Vec<(u64, SocketAddr, String, Instant)> = Vec::new();
     subscription.run(arguments.seconds, |answers, is_last| {
         for (member, answer) in answers {
-            steps.extend(answer["steps"].as_array().into_iter().flatten().map(|step| {
-                let what = step["what"].as_str().unwrap_or_default().to_owned();
-                (step["at_us"].as_u64().unwrap_or_default(), member, what, Instant::now())
-            }));
+            steps
+                .extend(answer.steps.into_iter().map(|step| (step.at_us, member, step.what, Instant::now())));
         }
         steps.sort_by_key(|(at, ..)| *at);
         let is_settled = |heard_at: &Instant| is_last || SETTLE <= heard_at.elapsed();
@@ -204,7 +203,6 @@ mod tests {
 
     #[test]
     fn keys_are_text_where_they_are_and_hex_elsewhere() {
-        let shown = |hex: &str| shown(&hex.into());
         assert_eq!(shown("636172743a31"), "cart:1");
         assert_eq!(shown(&format!("6b31{}", "00".repeat(30))), "k1");
         assert_eq!(
@@ -216,7 +214,12 @@ mod tests {
     #[test]
     fn no_field_of_a_slow_request_reaches_the_terminal_with_control_characters() {
         for key in ["611b5b", "c29b", "e280ae", "\u{1b}["] {
-            let slow = json!({ "key": key, "request": "\u{1b}[2J", "how": "\r\u{9b}" });
+            let slow = SlowRequest {
+                key: key.into(),
+                request: "\u{1b}[2J".into(),
+                how: "\r\u{9b}".into(),
+                ..SlowRequest::default()
+            };
             let line = slow_line(([127, 0, 0, 1], 1).into(), &slow, false);
             assert!(line.chars().all(|character| matches!(character, ' '..='~')), "{line:?}");
         }

@@ -56,9 +56,13 @@ impl Shedding {
         }
     }
 
-    /// The `shedding` field of the statistics: null unless it is sustained.
-    pub(super) fn to_json(&self) -> serde_json::Value {
-        let describe = |Episode { first_at, last_at, reason: (metric, text), .. }| serde_json::json!({ "reason": metric.name(), "text": text, "seconds": last_at.since(first_at).as_secs() });
-        self.episode.filter(|episode| SAMPLES_MIN <= episode.samples).map(describe).into()
+    /// The report for the statistics, if the shedding is sustained.
+    pub(super) fn report(&self) -> Option<violet_stats::Shedding> {
+        let describe = |Episode { first_at, last_at, reason: (metric, text), .. }| violet_stats::Shedding {
+            reason: metric.name().into(),
+            seconds: last_at.since(first_at).as_secs(),
+            text: text.into(),
+        };
+        self.episode.filter(|episode| SAMPLES_MIN <= episode.samples).map(describe)
     }
 }

@@ -7,13 +7,13 @@
 
 use crate::requests::op::{Action, ReplyTo};
 use crossbeam_utils::CachePadded;
-use serde_json::{Value as Json, json};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use violet_base::metrics::Metric;
 use violet_base::sorted::VecMap;
 use violet_base::sync::Mutex;
 use violet_base::time::{Duration, Instant};
+use violet_stats::watch::{Collected, HotKey, Question, Reply, SlowRequest, Step};
 use violet_wire::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -122,30 +122,25 @@ impl Watch {
     }
 
     /// Renews a watcher's lease and returns its data, draining its slow log and trace.
-    ///
-    /// In the query, `watcher` is an ID that the client chose, `over_ms` enables the slow log, and `key` (hex) selects
-    /// the key to trace. With neither filter, hot keys are counted; `fresh` resets them. `stop` ends the lease.
-    ///
-    /// Over the limit the answer has an `error`. A query without an ID gets `None`.
     #[must_use]
-    pub fn ask(&self, now: Instant, question: &Json) -> Option<Json> {
+    pub fn ask(&self, now: Instant, question: &Question) -> Reply {
         let subscription = Subscription {
-            id: question["watcher"].as_u64()?,
-            key: question["key"].as_str().and_then(from_hex).and_then(|key| Key::parse(&key).ok()),
-            over: question["over_ms"].as_u64().map(Duration::from_millis),
+            id: question.watcher,
+            key: question.key.as_deref().and_then(from_hex).and_then(|key| Key::parse(&key).ok()),
+            over: question.over_ms.map(Duration::from_millis),
         };
         let mut watchers = self.watchers.lock();
         watchers.retain(|_, watcher| now < watcher.polled_at + LEASE_DURATION);
         let is_new = !watchers.contains_key(&subscription);
         if is_new && !make_room(&mut watchers, now) {
             let error = format!("too many watchers (limit {WATCHERS_MAX}); end another hot, slow or follow");
-            return Some(json!({ "error": error }));
+            return Reply::Refused { error };
         }
         let mut collected = watchers.remove(&subscription).unwrap_or_default();
-        if question["fresh"] == true {
+        if question.fresh {
             collected.hot = HotKeys::default();
         }
-        if question["stop"] != true {
+        if !question.stop {
             watchers.insert(
                 subscription,
                 Watcher { polled_at: now, hot: collected.hot.clone(), ..Watcher::default() },
@@ -158,7 +153,7 @@ impl Watch {
         let until = watchers.values().map(|watcher| (watcher.polled_at + LEASE_DURATION).as_nanos()).max();
         self.until.store(until.unwrap_or(0), Ordering::Relaxed);
         drop(watchers);
-        Some(collected.to_json(is_new))
+        Reply::Collected(collected.report(is_new))
     }
 
     /// Records the arrival of a client request.
@@ -264,20 +259,21 @@ fn make_room(watchers: &mut VecMap<Subscription, Watcher>, now: Instant) -> bool
 
 impl Watcher {
     /// The answer to a poll. `is_new` tells a client that has polled before that its lease was lost.
-    fn to_json(&self, is_new: bool) -> Json {
-        let hot = |(key, [reads, writes]): &(Key, [u64; 2])| {
-            let (reads, writes) = (reads * SAMPLE_ONE_IN, writes * SAMPLE_ONE_IN);
-            json!({ "key": to_hex(key.as_bytes()), "reads": reads, "writes": writes })
+    fn report(self, is_new: bool) -> Collected {
+        let hot = |(key, [reads, writes]): &(Key, [u64; 2])| HotKey {
+            key: to_hex(key.as_bytes()),
+            reads: reads * SAMPLE_ONE_IN,
+            writes: writes * SAMPLE_ONE_IN,
         };
-        let step = |(at, what): &(Instant, String)| json!({ "at_us": at.as_nanos() / 1_000, "what": what });
-        json!({
-            "new": is_new,
-            "dropped": self.dropped,
-            "requests": self.hot.sampled * SAMPLE_ONE_IN,
-            "hot": self.hot.keys.iter().map(hot).collect::<Vec<_>>(),
-            "slow": self.slow.iter().map(Slow::to_json).collect::<Vec<_>>(),
-            "steps": self.steps.iter().map(step).collect::<Vec<_>>(),
-        })
+        let step = |(at, what): (Instant, String)| Step { at_us: at.as_nanos() / 1_000, what };
+        Collected {
+            dropped: self.dropped,
+            hot: self.hot.keys.iter().map(hot).collect(),
+            new: is_new,
+            requests: self.hot.sampled * SAMPLE_ONE_IN,
+            slow: self.slow.into_iter().map(Slow::report).collect(),
+            steps: self.steps.into_iter().map(step).collect(),
+        }
     }
 }
 
@@ -300,9 +296,9 @@ impl HotKeys {
 }
 
 impl Slow {
-    fn to_json(&self) -> Json {
+    fn report(self) -> SlowRequest {
         let (key, at_ms, took_ms) = (to_hex(self.key.as_bytes()), self.at.as_millis(), millis(self.took));
-        json!({ "at_ms": at_ms, "key": key, "request": self.name, "took_ms": took_ms, "how": self.how })
+        SlowRequest { at_ms, how: self.how, key, request: self.name.into(), took_ms }
     }
 }
 
@@ -322,6 +318,12 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::{Value as Json, json};
+
+    /// Asks in JSON, as a client does. `None` if the question is malformed.
+    fn ask(watch: &Watch, now: Instant, question: &Json) -> Option<Json> {
+        Some(json!(watch.ask(now, &Question::parse(question.to_string().as_bytes())?)))
+    }
 
     fn at(millis: u64) -> Instant {
         Instant::from_nanos(millis * 1_000_000)
@@ -336,12 +338,12 @@ mod tests {
     #[test]
     fn the_hottest_key_stands_out_among_thousands() {
         let watch = Watch::default();
-        let _ = watch.ask(at(1), &json!({ "watcher": 1, "fresh": true }));
+        let _ = ask(&watch, at(1), &json!({ "watcher": 1, "fresh": true }));
         for round in 0..40_000 {
             let key = if round % 3 == 0 { "hot".to_owned() } else { format!("k{}", round % 9_973) };
             watch.on_request(at(2), Duration::ZERO, &key_of(&key), &Action::Get, &CLIENT);
         }
-        let told = watch.ask(at(3), &json!({ "watcher": 1 })).unwrap();
+        let told = ask(&watch, at(3), &json!({ "watcher": 1 })).unwrap();
         let reads = |key: &Json| key["reads"].as_u64().expect("a number");
         let hottest = told["hot"].as_array().expect("a list").iter().max_by_key(|key| reads(key));
         let hottest = hottest.expect("some");
@@ -354,24 +356,24 @@ mod tests {
         let watch = Watch::default();
         assert!(!watch.is_on(at(1)));
         let question = json!({ "watcher": 1, "over_ms": 5, "key": to_hex(b"k") });
-        let _ = watch.ask(at(1), &question);
+        let _ = ask(&watch, at(1), &question);
         assert!(watch.is_on(at(10_000)) && !watch.is_on(at(30_000)));
         let key = Key::parse(b"k").expect("short enough");
         watch.on_answered(at(2), &key, "put", Duration::from_millis(7), || "by n1".to_owned());
         watch.on_answered(at(2), &key, "put", Duration::from_millis(1), || "by n1".to_owned());
-        let told = watch.ask(at(3), &question).unwrap();
+        let told = ask(&watch, at(3), &question).unwrap();
         assert_eq!(told["slow"].as_array().map(Vec::len), Some(1), "{told}");
         assert_eq!(told["steps"][0]["what"], "put by n1 after 7.000 ms");
-        assert_eq!(watch.ask(at(3), &question).unwrap()["steps"], json!([]));
+        assert_eq!(ask(&watch, at(3), &question).unwrap()["steps"], json!([]));
     }
 
     #[test]
     fn excess_slow_requests_and_steps_drop_the_oldest() {
         let (watch, key) = (Watch::default(), Key::parse(b"k").unwrap());
         let question = json!({ "watcher": 1, "over_ms": 0, "key": to_hex(b"k") });
-        let _ = watch.ask(at(0), &question);
+        let _ = ask(&watch, at(0), &question);
         (0..2_000).for_each(|time| watch.on_answered(at(time), &key, "put", Duration::ZERO, String::new));
-        let answer = watch.ask(at(2_000), &question).unwrap();
+        let answer = ask(&watch, at(2_000), &question).unwrap();
         assert_eq!(
             ["slow", "steps"].map(|list| answer[list].as_array().unwrap().len()),
             [SLOW_MAX, STEPS_MAX]
@@ -395,7 +397,7 @@ mod tests {
             json!({ "watcher": 9 }),
         ];
         let poll = |question: &Json| {
-            let answer = watch.ask(at(1), question).unwrap();
+            let answer = ask(&watch, at(1), question).unwrap();
             ["steps", "slow", "hot"].map(|list| answer[list].as_array().unwrap().len())
         };
         questions.iter().for_each(|question| _ = poll(question));
@@ -410,10 +412,10 @@ mod tests {
     #[test]
     fn excess_watchers_are_refused_unless_one_is_idle() {
         let watch = Watch::default();
-        let poll = |now, id: usize| watch.ask(now, &json!({ "watcher": id })).unwrap();
+        let poll = |now, id: usize| ask(&watch, now, &json!({ "watcher": id })).unwrap();
         (0..WATCHERS_MAX).for_each(|id| assert_eq!(poll(at(0), id)["new"], true));
         assert!(poll(at(1), WATCHERS_MAX)["error"].is_string());
-        assert_eq!(watch.ask(at(1), &json!({})), None);
+        assert_eq!(ask(&watch, at(1), &json!({})), None);
         let later = at(0) + IDLE;
         (1..WATCHERS_MAX).for_each(|id| assert_eq!(poll(later, id)["new"], false));
         assert_eq!(poll(later, WATCHERS_MAX)["new"], true);
@@ -424,7 +426,7 @@ mod tests {
     fn collection_ends_when_the_last_watcher_stops() {
         let watch = Watch::default();
         for (id, stop, is_on) in [(1, false, true), (2, false, true), (1, true, true), (2, true, false)] {
-            let _ = watch.ask(at(1), &json!({ "watcher": id, "stop": stop }));
+            let _ = ask(&watch, at(1), &json!({ "watcher": id, "stop": stop }));
             assert_eq!(watch.is_on(at(1)), is_on);
         }
     }

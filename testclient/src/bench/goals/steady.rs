@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use violet_client::Client;
 use violet_measure::bench::Pinning;
 use violet_measure::bench::pipelined::{Pipelined, Protocol, Verb, Workload};
+use violet_stats::Stats;
 
 use super::outcome::Measured;
 use super::rows::Steady;
@@ -103,8 +104,7 @@ fn load(runner: &Runner<'_>, method: Steady, cluster: &OwnCluster, ports: &[Sock
 /// The fewest complete compactions of any node's log.
 fn compactions(client: &mut Client, nodes: &[SocketAddr]) -> Result<u64> {
     nodes.iter().try_fold(u64::MAX, |fewest, node| {
-        let stats: serde_json::Value = serde_json::from_str(&client.stats(*node)?)?;
-        let count = stats["disk"]["compactions"].as_u64();
+        let count = Stats::parse(&client.stats(*node)?).and_then(|stats| Some(stats.disk?.compactions));
         Ok(fewest.min(count.context("these nodes do not count compactions; pass --sustained-seconds")?))
     })
 }
@@ -113,10 +113,10 @@ fn compactions(client: &mut Client, nodes: &[SocketAddr]) -> Result<u64> {
 fn fill(node: SocketAddr, ports: &[SocketAddr], hot: Workload) -> Result<f64> {
     let mut client = Client::new(vec![node])?.patient();
     for round in 1..=FILL_ROUNDS_MAX {
-        let stats: serde_json::Value = serde_json::from_str(&client.stats(node)?)?;
-        let bytes =
-            |name| stats["memory"][name].as_f64().with_context(|| format!("stats lack memory.{name}"));
-        let (live, capacity) = (bytes("live_bytes")?, bytes("capacity_bytes")?);
+        let memory = Stats::parse(&client.stats(node)?).unwrap_or_default().memory;
+        let (live, capacity) =
+            memory.live_bytes.zip(memory.capacity_bytes).context("the node does not report its capacity")?;
+        let (live, capacity) = (live as f64, capacity as f64);
         let keys = ((FILL_SHARE * capacity - live) / FILL_RECORD_BYTES) as u32;
         if keys == 0 {
             return Ok(live / capacity);

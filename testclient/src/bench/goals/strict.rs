@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use violet_client::overview::{self, Strict as Status};
+use violet_client::overview;
 use violet_client::{Client, Format};
 use violet_measure::bench::pipelined::{Entry, Pipelined, Protocol, Workload};
 use violet_measure::bench::{EtcdLoad, Peer, Pinning, Stream};
@@ -248,8 +248,7 @@ impl std::fmt::Display for Load {
 pub fn await_complete_chains(servers: &[SocketAddr]) -> Result<()> {
     let (mut client, since) = (Client::new(servers.to_vec())?, Instant::now());
     let is_complete = |answer: Option<overview::Answer>| {
-        let stats = answer.and_then(|answer| serde_json::from_str(&answer.stats).ok());
-        stats.and_then(|stats| Status::parse(&stats)).is_some_and(|status| status.is_fully_replicated())
+        answer.and_then(|answer| answer.parse()?.strict).is_some_and(|strict| strict.is_fully_replicated())
     };
     while !overview::ask(&mut client, servers).into_iter().all(is_complete) {
         if SETTLE_TIME_MAX < since.elapsed() {

@@ -7,8 +7,6 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use crate::dump::{KeyFile, not_reached};
 use crate::interrupt::Interrupt;
 use crate::report::Failure;
@@ -16,13 +14,14 @@ use violet_cli_support::text;
 use violet_client::members::line::{Credential, Line};
 use violet_client::members::questions::WATCH;
 use violet_client::{Client, overview};
+use violet_stats::watch::{Collected, Question, Reply};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to look for members at new addresses when none is left.
 const RECONNECT_WITHIN: Duration = Duration::from_secs(60);
 
 /// The members' answers to one poll.
-pub type Answers = Vec<(SocketAddr, Value)>;
+pub type Answers = Vec<(SocketAddr, Collected)>;
 
 /// A watcher's connections to the members.
 pub struct Subscription<'a> {
@@ -32,7 +31,7 @@ pub struct Subscription<'a> {
     lines_max: usize,
     answered_at: Instant,
     credential: Credential,
-    question: Value,
+    question: Question,
     /// The members that stopped answering.
     lost: Vec<String>,
 }
@@ -43,7 +42,7 @@ impl<'a> Subscription<'a> {
         client: &'a mut Client,
         list: &str,
         key_file: &KeyFile,
-        mut question: Value,
+        mut question: Question,
     ) -> Result<Self, Failure> {
         let credential = key_file.read(list)?;
         let server = client.random_server();
@@ -52,7 +51,7 @@ impl<'a> Subscription<'a> {
         let open = |address| Line::connect(address, &credential).map(|line| (address, line));
         let lines: io::Result<Vec<_>> = alive.map(|member| open(member.address)).collect();
         let lines = lines.map_err(|error| not_reached(&error, &credential))?;
-        question["watcher"] = RandomState::new().hash_one(std::process::id()).into();
+        question.watcher = RandomState::new().hash_one(std::process::id());
         let (lines_max, answered_at) = (lines.len(), Instant::now());
         Ok(Self { client, lines, lines_max, answered_at, credential, question, lost: Vec::new() })
     }
@@ -111,17 +110,16 @@ impl<'a> Subscription<'a> {
     }
 
     fn question(&mut self, is_first: bool, is_last: bool) -> Vec<u8> {
-        (self.question["fresh"], self.question["stop"]) = (is_first.into(), is_last.into());
-        [&[WATCH], self.question.to_string().as_bytes()].concat()
+        (self.question.fresh, self.question.stop) = (is_first, is_last);
+        [&[WATCH], serde_json::json!(self.question).to_string().as_bytes()].concat()
     }
 
     /// Asks all members. One that fails is left out until it is reconnected.
     fn poll(&mut self, is_first: bool, is_last: bool) -> Result<Answers, Failure> {
         let question = self.question(is_first, is_last);
-        let (mut answers, mut failures) = (Answers::new(), Vec::new());
+        let (mut answers, mut failures) = (Vec::new(), Vec::new());
         self.lines.retain_mut(|(member, line)| {
-            let answer =
-                line.ask(&question).map(|answer| serde_json::from_slice(&answer).unwrap_or_default());
+            let answer = line.ask(&question).map(|answer| Reply::parse(&answer));
             answer
                 .map(|answer| answers.push((*member, answer)))
                 .map_err(|error| failures.push((*member, error)))
@@ -141,16 +139,23 @@ impl<'a> Subscription<'a> {
         } else if RECONNECT_WITHIN <= self.answered_at.elapsed() {
             return Err(Failure::NotReached(format!("{} stopped answering", self.lost.join(", "))));
         }
-        for (member, answer) in &answers {
-            if let Some(error) = answer["error"].as_str() {
-                return Err(Failure::Refused(format!("{member}: {}", text::shown(error))));
-            }
-            if let Some(gap) = gap(answer, is_first) {
-                warn(*member, &gap);
-            }
-        }
-        Ok(answers)
+        answers.into_iter().map(|(member, reply)| Ok((member, accept(member, reply, is_first)?))).collect()
     }
+}
+
+/// Fails on a refusal, and warns of a gap. A malformed reply counts as empty.
+fn accept(member: SocketAddr, reply: Option<Reply>, is_first: bool) -> Result<Collected, Failure> {
+    let answer = match reply {
+        Some(Reply::Refused { error }) => {
+            return Err(Failure::Refused(format!("{member}: {}", text::shown(&error))));
+        }
+        Some(Reply::Collected(answer)) => answer,
+        None => Collected::default(),
+    };
+    if let Some(gap) = gap(&answer, is_first) {
+        warn(member, &gap);
+    }
+    Ok(answer)
 }
 
 fn responsive(client: &mut Client, nodes: Vec<SocketAddr>) -> Vec<SocketAddr> {
@@ -159,12 +164,11 @@ fn responsive(client: &mut Client, nodes: Vec<SocketAddr>) -> Vec<SocketAddr> {
 }
 
 /// Describes the events that are missing before this answer.
-fn gap(answer: &Value, is_first: bool) -> Option<String> {
-    if answer["new"] == true && !is_first {
+fn gap(answer: &Collected, is_first: bool) -> Option<String> {
+    if answer.new && !is_first {
         return Some("missed events while this command was paused".to_owned());
     }
-    let dropped = answer["dropped"].as_u64().filter(|dropped| 0 < *dropped)?;
-    Some(format!("dropped {dropped} events because its buffer was full"))
+    (0 < answer.dropped).then(|| format!("dropped {} events because its buffer was full", answer.dropped))
 }
 
 fn warn(member: SocketAddr, what: &str) {
@@ -175,13 +179,13 @@ fn warn(member: SocketAddr, what: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn overflows_and_lost_leases_are_reported() {
-        assert_eq!(gap(&json!({}), false), None);
-        assert_eq!(gap(&json!({ "new": true, "dropped": 0 }), true), None);
-        assert!(gap(&json!({ "new": true }), false).unwrap().starts_with("missed events"));
-        assert!(gap(&json!({ "dropped": 3 }), false).unwrap().starts_with("dropped 3 events"));
+        let answer = |new, dropped| Collected { new, dropped, ..Collected::default() };
+        assert_eq!(gap(&answer(false, 0), false), None);
+        assert_eq!(gap(&answer(true, 0), true), None);
+        assert!(gap(&answer(true, 0), false).unwrap().starts_with("missed events"));
+        assert!(gap(&answer(false, 3), false).unwrap().starts_with("dropped 3 events"));
     }
 }

@@ -1,15 +1,21 @@
-//! Polls a cluster: fetches the membership list, then all live members' statistics concurrently.
+//! A cluster overview. [`Watcher`] fetches the membership list, and then all live members' statistics concurrently. It needs
+//! only one seed address. [`Sheet`] aggregates the replies without I/O.
 //!
 //! [`Client::poll`] decides when a member is silent; members that are down are skipped. If the
 //! source of the list fails, other members supply it. If none replies, the previous list is reused.
+//!
+//! Site names and event texts come from the network. Escape them before display.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use super::{Answer, Cluster, Health, Listed, Sheet};
 use crate::blocking::{Client, Error, Polled, succeed};
 use crate::wire::Operation;
+
+pub use violet_overview::*;
+#[doc(inline)]
+pub use violet_stats as stats;
 
 /// The most servers that are asked for the membership list at once.
 const TELLERS_MAX: usize = 3;
@@ -93,7 +99,7 @@ impl Watcher {
             None => return self.look(client),
         };
         let members = self.list.as_ref().map_or(&[][..], |(_, members)| members);
-        self.sheet.health.outsiders = outsiders(members, &lists);
+        self.sheet.set_outsiders(outsiders(members, &lists));
         Ok(cluster)
     }
 
@@ -126,13 +132,6 @@ fn text_of(result: &Result<Polled, Error>) -> Option<String> {
         Ok(polled) => Some(polled.reply.text().unwrap_or_default()),
         Err(error) => matches!(error, Error::Incomplete(_)).then(String::new),
     }
-}
-
-/// A dead member's address may have passed to another member. The live one wins.
-pub(super) fn keep_one_per_address(told: &mut Vec<(Listed, Option<Answer>)>) {
-    let mut taken: BTreeSet<SocketAddr> =
-        told.iter().filter(|(member, _)| member.is_alive).map(|(member, _)| member.address).collect();
-    told.retain(|(member, _)| member.is_alive || taken.insert(member.address));
 }
 
 fn alive(members: &[Listed]) -> BTreeSet<SocketAddr> {
