@@ -1,23 +1,26 @@
 //! `violet log`: offline inspection, verification and salvage of a data directory, which it never modifies.
 
-use super::salvage_target::Target;
-use crate::Failure;
+mod log_dump;
+mod salvage_target;
+
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use rand::TryRng;
 use rand::rngs::SysRng;
+use salvage_target::Target;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use violet::cluster::placement::key_hash;
-use violet::log::{Entry, Integrity, Loaded, Log, RepairPlan, Slots, load, salvage, slot_name};
-use violet::server::persistence::data::{self, NewLog};
+use violet_cli::{Failure, home};
 use violet_client::Key;
 use violet_client::wire::KEY_BYTES_MAX;
+use violet_core::cluster::placement::key_hash;
+use violet_server::persistence::data::{self, NewLog};
+use violet_store::log::{Entry, Integrity, Loaded, Log, RepairPlan, Slots, load, salvage, slot_name};
 
 /// Exit status for a corrupt log.
-pub(super) const DAMAGED_STATUS: u8 = 1;
+const DAMAGED_STATUS: u8 = 1;
 
 /// The subcommand's definition.
 pub fn command() -> Command {
@@ -27,7 +30,7 @@ pub fn command() -> Command {
             Arg::new("directory")
                 .help("Data directory of a stopped node, or a copy.")
                 .required(true)
-                .value_parser(super::home::path()),
+                .value_parser(home::path()),
         )
         .arg(
             Arg::new("accept-loss")
@@ -38,7 +41,7 @@ pub fn command() -> Command {
                      original is not modified.",
                 )
                 .conflicts_with("key")
-                .value_parser(super::home::path()),
+                .value_parser(home::path()),
         )
         .arg(
             Arg::new("dump")
@@ -120,7 +123,7 @@ fn accept_loss(files: &mut data::Files, new: &Path, has_backups: bool) -> Result
         log.append(entry)
     })?;
     if has_receipts {
-        log.append(&Entry::Receipts { note: &violet::replica::receipts::salvage_note() })?;
+        log.append(&Entry::Receipts { note: &violet_core::replica::receipts::salvage_note() })?;
     }
     log.finish()?;
     target.commit()?;
@@ -178,7 +181,7 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         );
     }
     if matches.get_flag("dump") {
-        return super::log_dump::run(directory, &mut slots);
+        return log_dump::run(directory, &mut slots);
     }
     let (mut counts, mut history) = (BTreeMap::new(), History::default());
     let mut count = |entry: &Entry<'_>| {

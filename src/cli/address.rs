@@ -1,7 +1,7 @@
 //! Parses the addresses in flags and settings, and looks up host names.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
-use violet::config::is_named_address;
+use violet_base::config::is_named_address;
 use violet_cli_support::machine::is_elsewhere;
 
 /// Parses `IP:PORT` or `NAME:PORT`.

@@ -8,11 +8,11 @@ use crate::notice;
 use clap::ArgMatches;
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use violet::admin::Options;
-use violet::config::Config;
-use violet::server::Clock;
-use violet::server::credentials::Credentials;
-use violet::server::startup::{self, preflight};
+use violet_base::config::Config;
+use violet_server::Clock;
+use violet_server::admin::Options;
+use violet_server::credentials::Credentials;
+use violet_server::startup::preflight;
 
 /// Fails as a start would. A host name that does not resolve is an error here, because the node would wait for it.
 pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
@@ -32,15 +32,15 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
 
 /// Prints the warnings about the settings and credentials.
 pub fn warn(config: &Config, credentials: &Credentials, members: &[SocketAddr]) {
-    if startup::has_development_key(config) {
+    if violet_startup::has_development_key(config) {
         eprintln!("violet: no cluster-key-file: using the development key, on loopback only");
     }
     config.durability_warning().iter().for_each(|line| notice(line));
     credentials.warnings().iter().for_each(|line| notice(&format!("warning: {line}")));
-    if let Some(line) = startup::unlisted(config, members) {
+    if let Some(line) = violet_startup::unlisted(config, members) {
         notice(&line);
     }
-    if let Some(line) = startup::ephemeral_port_warning(config) {
+    if let Some(line) = violet_startup::ephemeral_port_warning(config) {
         notice(&line);
     }
 }

@@ -1,24 +1,26 @@
-//! The top-level error of the `violet` binary. `main` prints it as one line and exits with status 2.
+//! The top-level error of the `violet` binary. [`run`](crate::run) prints it as one line and exits with status 2.
 
 use super::home::HomeError;
+use crate::local_cluster::ClusterError;
+use crate::profile_command::FetchError;
 use rand::rngs::SysError;
 use std::io;
 use std::path::PathBuf;
-use violet::admin::AdminError;
-use violet::admin::profile::{FetchError, RawError, RenderError};
-use violet::config::{ConfigError, OpenPort};
-use violet::local_cluster::ClusterError;
-use violet::server::StartError;
-use violet::server::credentials::CredentialsError;
-use violet::server::persistence::data::DataError;
-use violet::server::startup::BootError;
+use violet_base::config::{ConfigError, OpenPort};
+use violet_server::StartError;
+use violet_server::admin::AdminError;
+use violet_server::admin::profile::{RawError, RenderError};
+use violet_server::persistence::data::DataError;
+use violet_startup::BootError;
+use violet_startup::credentials::CredentialsError;
 
 /// Most directories that [`Failure::NoLog`] suggests.
 const SUGGESTIONS_MAX: usize = 8;
 
 /// Why a command failed. A `reason` comes from `violet_cli_support` or the simulator's parsers, which report text.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum Failure {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]

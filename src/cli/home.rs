@@ -8,6 +8,7 @@ use violet_cli_support::text;
 
 /// Why a path that starts with `~` cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message documents its variant")]
 pub enum HomeError {
     #[error("cannot expand '~' because HOME is not set; use an absolute path")]
     Unset,

@@ -1,18 +1,32 @@
-//! The `violet` binary: command line, exit codes, signals.
+//! The command line of `violet`: subcommands, exit codes and signals. Release builds do not optimise this crate.
 //!
 //! Invariant: every startup error is a [`Failure`], reported as one line on stderr and exit status 2.
 
 #[macro_use]
-mod cli;
+pub mod print;
+
+mod address;
+mod check;
+mod failure;
+pub mod home;
+mod keygen;
+mod local_cluster;
+mod misplaced_flag;
+pub mod monitoring;
+mod notify;
+mod print_command;
+mod profile_command;
+mod readiness;
+mod recorded;
+mod resolve;
+mod serve_flags;
+mod settings;
+
+pub use failure::Failure;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use cli::failure::Failure;
-use cli::notify::{self, Phase, Startup};
-use cli::settings::{self, TEXT_BYTES_MAX};
-use cli::{
-    address, check, home, keygen, log_command, misplaced_flag, print_command, profile_command, readiness,
-    recorded, resolve, serve_flags,
-};
+use notify::{Phase, Startup};
+use settings::TEXT_BYTES_MAX;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal;
@@ -23,24 +37,20 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use violet::admin::{Admin, Options};
-use violet::config::{AfterLeave, Config, Setting};
-use violet::local_cluster;
-use violet::node::{Admission, Node};
-use violet::server::allocator::{self, Allocator};
-use violet::server::credentials::Credentials;
-use violet::server::logging::{log_format, request_log, stderr};
-use violet::server::startup::{self, huge_pages};
-use violet::server::{Clock, DRAIN_TIME_MAX, IS_LOADING, Server};
-use violet::sim::runs::sweep::{Case, HEADING, Sweep};
-use violet::sim::runs::{generator, many, message_count, script, swarm};
-use violet::sim::world::timeline::Timeline;
-use violet::sim::{Bugs, command, report};
+use violet_base::config::{AfterLeave, Config, Setting};
 use violet_cli_support::signals::heeded;
 use violet_cli_support::{text, usage};
-
-#[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
+use violet_core::node::{Admission, Node};
+use violet_server::admin::{Admin, Options};
+use violet_server::allocator;
+use violet_server::credentials::Credentials;
+use violet_server::logging::{log_format, request_log, stderr};
+use violet_server::startup::huge_pages;
+use violet_server::{Clock, DRAIN_TIME_MAX, IS_LOADING, Server};
+use violet_sim::runs::sweep::{Case, HEADING, Sweep};
+use violet_sim::runs::{generator, many, message_count, script, swarm};
+use violet_sim::world::timeline::Timeline;
+use violet_sim::{Bugs, command, report};
 
 /// Time limit for the graceful shutdown of an orphaned node.
 const ORPHAN_TIME_MAX: Duration = DRAIN_TIME_MAX.saturating_add(Duration::from_secs(12));
@@ -54,9 +64,22 @@ const DOUBTFUL_SILENCE_MAX: Duration = Duration::from_secs(6);
 const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-fn main() -> ExitCode {
+/// The parts of the program that the package `violet` supplies.
+#[derive(Debug)]
+pub struct Program {
+    /// The text of `--version`. It names the commit, so every commit recompiles the crate that contains it.
+    pub long_version: &'static str,
+    /// The definition of `violet log`, which reads whole logs and so needs optimisation.
+    pub log_command: fn() -> Command,
+    /// Runs `violet log`.
+    pub run_log: fn(&ArgMatches) -> Result<ExitCode, Failure>,
+}
+
+/// Runs the command of this process's arguments.
+#[must_use]
+pub fn run(program: &Program) -> ExitCode {
     violet_cli_support::machine::use_builtin_name_services();
-    let matches = match command_line().try_get_matches() {
+    let matches = match command_line(program).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
             let subcommand = std::env::args_os().nth(1).unwrap_or_default();
@@ -71,8 +94,8 @@ fn main() -> ExitCode {
         }
         Some(("cluster", matches)) => cluster(matches),
         Some(("profile", matches)) => profile_command::run(matches),
-        Some(("log", matches)) => log_command::run(matches),
-        Some(("print", matches)) => print_command::run(matches),
+        Some(("log", matches)) => (program.run_log)(matches),
+        Some(("print", matches)) => print_command::run(matches, command_line(program)),
         Some(("keygen", matches)) => keygen::run(matches),
         Some(("sim", matches)) => simulate(matches),
         _ => unreachable!("clap demands one of the subcommands above"),
@@ -82,18 +105,18 @@ fn main() -> ExitCode {
     status
 }
 
-fn command_line() -> Command {
+fn command_line(program: &Program) -> Command {
     Command::new("violet")
         .about("A replicated key-value store over UDP")
         .max_term_width(80)
         .version(violet_cli_support::release::VERSION)
-        .long_version(violet_cli_support::version_with_commit!())
+        .long_version(program.long_version)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(serve_flags::command())
         .subcommand(cluster_command())
         .subcommand(profile_command::command())
-        .subcommand(log_command::command())
+        .subcommand((program.log_command)())
         .subcommand(print_command::command())
         .subcommand(keygen::command())
         .subcommand(command::command().arg(recorded::budget_flag()))
@@ -157,7 +180,8 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     unused.skipped.iter().for_each(|why| notice(&format!("warning: {why}")));
     unused.unknown.iter().for_each(|why| notice(&format!("{why}; the lookup will be retried")));
     settings::unknown_variables().for_each(|line| notice(&line));
-    let silence = if startup::advertises_local_address(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
+    let silence =
+        if violet_startup::advertises_local_address(&config) { SILENCE_MAX } else { DOUBTFUL_SILENCE_MAX };
     let is_admitted = await_admission(&server, silence, &progress, || signals.pending().any(is_shutdown));
     drop(progress);
     if is_admitted {
@@ -395,7 +419,7 @@ fn given<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> 
 
 /// Call it once the input is accepted, so that an error stays a single line.
 fn note_slow_simulator() {
-    if !violet::sim::IS_OPTIMISED {
+    if !violet_sim::IS_OPTIMISED {
         notice(
             "this build's simulator is not optimised; 'make sim-build' builds a faster one, target/debug/violet",
         );

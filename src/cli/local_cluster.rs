@@ -20,7 +20,6 @@ mod settings;
 
 pub use error::{ClusterError, NodeDied, NotReady};
 
-use crate::persistence::data::has_log;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use readiness::{Count, Readiness};
@@ -39,12 +38,13 @@ use violet_base::config::{Config, OpenPort, Protocol, Setting, StrictConflict};
 use violet_cli_support::aslr::SharedAddresses;
 use violet_cli_support::text::shown;
 use violet_client::Client;
+use violet_server::persistence::data::has_log;
 use violet_wire::Format;
 use violet_wire::bulk::key;
 
 /// Prints a line on stderr through the queue, because this thread also watches for signals.
 macro_rules! notice {
-    ($($arguments:tt)*) => { crate::logging::stderr::write(format!($($arguments)*) + "\n") };
+    ($($arguments:tt)*) => { violet_server::logging::stderr::write(format!($($arguments)*) + "\n") };
 }
 
 /// Most nodes of a local cluster.
@@ -103,8 +103,8 @@ pub fn run(plan: &Plan, interrupted: &AtomicBool) -> Result<u8, ClusterError> {
     let addresses = addresses(plan)?;
     Config { listen: addresses[0], ..config.clone() }.check_exposure().map_err(OpenPort::with_set_flags)?;
     let host = settings::Host {
-        cores: super::cores(),
-        has_short_slices: crate::system::time_slice::is_adjustable(),
+        cores: violet_server::cores(),
+        has_short_slices: violet_server::has_adjustable_time_slices(),
         has_variable: |name| std::env::var_os(name).is_some(),
     };
     let plan = &Plan { settings: settings::for_nodes(plan, &config, host), ..plan.clone() };

@@ -6,7 +6,7 @@ mod panels;
 /// Alert rules, as Prometheus reads them.
 #[must_use]
 pub fn alerts() -> String {
-    include_str!("print/alerts.yml").to_owned()
+    include_str!("monitoring/alerts.yml").to_owned()
 }
 
 /// A dashboard, as Grafana imports it.

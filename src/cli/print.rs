@@ -2,21 +2,29 @@
 //!
 //! Invariant: no control character except newline and tab is printed, so text from a file cannot drive the terminal.
 
-use violet::server::logging::stderr;
 use violet_cli_support::text;
+use violet_server::logging::stderr;
 
+/// Like `std::print!`, but escapes control characters.
+#[macro_export]
 macro_rules! print {
-    ($($arguments:tt)*) => { violet_cli_support::print!("{}", $crate::cli::print::escaped(&format!($($arguments)*))) };
+    ($($arguments:tt)*) => { violet_cli_support::print!("{}", $crate::print::escaped(&format!($($arguments)*))) };
 }
 
+/// Like `std::println!`, but escapes control characters.
+#[macro_export]
 macro_rules! println {
-    ($($arguments:tt)*) => { print!("{}\n", format_args!($($arguments)*)) };
+    ($($arguments:tt)*) => { $crate::print!("{}\n", format_args!($($arguments)*)) };
 }
 
+/// Like `std::eprintln!`, but escapes control characters.
+#[macro_export]
 macro_rules! eprintln {
-    ($($arguments:tt)*) => { $crate::cli::print::to_stderr(&format!($($arguments)*)) };
+    ($($arguments:tt)*) => { $crate::print::to_stderr(&format!($($arguments)*)) };
 }
 
+/// The text with its control characters escaped, except newlines and tabs.
+#[must_use]
 pub fn escaped(output: &str) -> String {
     output.split('\t').map(text::lines_shown).collect::<Vec<_>>().join("\t")
 }

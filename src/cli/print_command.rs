@@ -1,9 +1,8 @@
 //! `violet print`: deployment files, embedded in the binary so that they always match its version.
 
-use crate::{Failure, command_line};
+use crate::{Failure, monitoring};
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, Subcommand as _};
 use std::process::ExitCode;
-use violet::admin::print as printed;
 use violet_cli_support::manual::{self, Page};
 
 /// Name, description and generator of a file.
@@ -34,8 +33,8 @@ const FILES: [EmbeddedFile; 6] = [
     ("dockerfile", "Dockerfile for an image of the static binaries", || {
         include_str!("../packaging/Dockerfile").to_owned()
     }),
-    ("grafana", "Grafana dashboard", printed::grafana),
-    ("alerts", "Prometheus alert rules", printed::alerts),
+    ("grafana", "Grafana dashboard", monitoring::grafana),
+    ("alerts", "Prometheus alert rules", monitoring::alerts),
 ];
 
 /// The subcommand's definition.
@@ -64,14 +63,14 @@ pub fn command() -> Command {
 }
 
 /// Runs the command.
-pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
+pub fn run(matches: &ArgMatches, command_line: Command) -> Result<ExitCode, Failure> {
     let name = matches.subcommand_name();
     let file = FILES.iter().find(|(file, ..)| Some(*file) == name);
     let text = match (name, file) {
         _ if let Some(options) = matches.subcommand_matches("config") => config(options).into_bytes(),
-        (None, _) => manual::list(command_line()),
+        (None, _) => manual::list(command_line),
         (Some(_), Some((_, _, text))) => text().into_bytes(),
-        (Some(_), None) => Page::from_arg_matches(matches)?.about(command_line()),
+        (Some(_), None) => Page::from_arg_matches(matches)?.about(command_line),
     };
     manual::write_out(&text).map_err(|reason| Failure::Stdout { reason })?;
     Ok(ExitCode::SUCCESS)

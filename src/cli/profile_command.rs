@@ -1,20 +1,28 @@
 //! `violet profile`: takes a CPU profile of a node or a cluster, and resolves its symbols here if the same build is at hand.
 
+mod costs;
+mod fetch;
+mod links;
 mod sampling;
+mod sidecar;
+mod waits;
+
+pub use fetch::FetchError;
 
 use super::failure::Failure;
 use super::{address, home};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use costs::Costs;
+use fetch::{Endpoint, TlsFiles};
+use sidecar::Sidecar;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use violet::admin::profile::{
-    self, CHILD_FLAG, Costs, Endpoint, Format, HZ, Profile, Query, Raw, SECONDS, Sidecar, TlsFiles,
-};
-use violet::server::credentials::read_token;
 use violet_cli_support::text;
+use violet_server::admin::profile::{self, CHILD_FLAG, Format, HZ, Profile, Query, Raw, SECONDS};
+use violet_startup::credentials::read_token;
 
 /// The most nodes to profile with `--nodes`. Each takes a thread and a connection.
 const NODES_MAX: usize = 512;

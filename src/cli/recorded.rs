@@ -10,10 +10,10 @@ use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use violet::sim::command::Request;
-use violet::sim::report;
-use violet::sim::report::record::Record;
-use violet::sim::runs::many;
+use violet_sim::command::Request;
+use violet_sim::report;
+use violet_sim::report::record::Record;
+use violet_sim::runs::many;
 
 /// The flag that limits the time of a recorded run.
 pub fn budget_flag() -> Arg {

@@ -6,18 +6,19 @@ use super::settings;
 use clap::ArgMatches;
 use std::path::PathBuf;
 use std::time::Duration;
-use violet::config::Config;
-use violet::node::Boot;
-use violet::server::Clock;
-use violet::server::credentials::Credentials;
-use violet::server::startup::{self, BootError};
+use violet_base::config::Config;
 use violet_cli_support::text;
+use violet_core::node::Boot;
+use violet_server::Clock;
+use violet_server::credentials::Credentials;
+use violet_server::startup;
+use violet_startup::{BootError, Unused};
 
 /// The initial and the longest delay between lookups. The delay doubles with each retry.
 const DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 
 /// The startup state and the seeds that are not part of it, or the lookup that must succeed first.
-pub type Booted = Result<(Boot, startup::Unused), String>;
+pub type Booted = Result<(Boot, Unused), String>;
 
 /// Resolves the node's own address into `config`, and the seed list.
 pub fn try_boot(
@@ -29,7 +30,7 @@ pub fn try_boot(
     let (Config { listen, advertise, .. }, unresolved) = settings::load(matches)?;
     let booted = match unresolved {
         // A refusal must not wait for DNS.
-        Some(why) => startup::check_access(config, credentials).map(|()| Err(why)),
+        Some(why) => violet_startup::check_access(config, &credentials.secrets).map(|()| Err(why)),
         None => {
             (config.listen, config.advertise) = (listen, advertise);
             startup::boot(config, credentials, clock.now()).map(Ok)

@@ -6,8 +6,7 @@ use clap::ArgMatches;
 use std::cell::Cell;
 use std::env::VarError;
 use std::path::{Path, PathBuf};
-use violet::config::{Config, SETTINGS, Setting};
-use violet::server::startup;
+use violet_base::config::{Config, SETTINGS, Setting};
 use violet_cli_support::{text, words};
 
 /// Longest file of settings, and longest script or scenario.
@@ -44,7 +43,7 @@ pub fn load(matches: &ArgMatches) -> Result<(Config, Option<String>), Failure> {
         if matches.contains_id("listen") {
             return Err(Failure::IndexAndListen);
         }
-        match startup::listed_at(&config, *index) {
+        match violet_startup::listed_at(&config, *index) {
             Err(error) if error.is_unresolved() => unresolved.set(Some(error.to_string())),
             listen => config.listen = listen?,
         }

@@ -3,19 +3,19 @@
 //! The log is read twice: once to verify it and find each key's last entry, and once to write those. A damaged log thus
 //! produces no output, and only the keys have to fit into memory.
 
-use super::log_command::DAMAGED_STATUS;
-use crate::Failure;
+use super::DAMAGED_STATUS;
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use violet::cluster::placement::key_hash;
-use violet::log::{Damage, Entry, Loaded, Log, load};
-use violet::server::persistence::data::Files;
+use violet_cli::Failure;
 use violet_cli_support::usage::CLOSED_PIPE;
 use violet_client::Key;
 use violet_client::members::dump_writer;
 use violet_client::members::questions::Copied;
+use violet_core::cluster::placement::key_hash;
+use violet_server::persistence::data::Files;
+use violet_store::log::{Damage, Entry, Loaded, Log, load};
 
 /// Dumps a directory: status 0 when the dump is complete, 1 when the log is damaged, 141 when the pipe was closed.
 pub fn run(directory: &Path, slots: &mut Files) -> Result<ExitCode, Failure> {

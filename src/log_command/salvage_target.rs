@@ -6,9 +6,9 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use violet::log::slot_name;
-use violet::server::persistence::data::DataError;
 use violet_cli_support::directory;
+use violet_server::persistence::data::DataError;
+use violet_store::log::slot_name;
 
 /// A new or empty directory.
 pub struct Target<'a> {

@@ -7,7 +7,6 @@
 pub mod access;
 pub mod http;
 pub mod page;
-pub mod print;
 pub(crate) mod process;
 pub mod profile;
 mod prometheus;
@@ -16,10 +15,11 @@ mod response;
 mod routes;
 mod transport;
 
-pub use response::Response;
+pub use prometheus::owner_label;
+pub use response::{Response, TLS_REQUIRED, WARNING_HEADER};
 pub use transport::Tls;
 
-use crate::credentials::{Credentials, Incident, Role};
+use crate::credentials::{Credentials, Incident};
 use access::{Token, Tokens};
 use reader::{Call, Closer, Head, Reader};
 use routes::Routes;
@@ -34,6 +34,7 @@ use transport::Transport;
 use violet_base::config::{Config, TlsMode};
 use violet_base::metrics::Metric;
 use violet_core::node::Node;
+use violet_startup::credentials::Role;
 
 /// Requests that are answered at once. One may be a profile that takes a minute.
 const THREADS: usize = 3;
@@ -367,21 +368,6 @@ mod tests {
         assert!(head.contains("Content-Length: 3\r\n"), "{head}");
         assert!(ask(&admin, b"HEAD /profile HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200 OK\r\n"));
         assert!(ask(&admin, b"PUT / HTTP/1.1\r\n\r\n").contains("\r\nAllow: GET, HEAD\r\n"));
-        admin.stop();
-    }
-
-    #[test]
-    fn a_profile_without_the_right_token_is_refused_with_the_flag() {
-        let tokens = Tokens { admin: Some(Token::new("s3cret")), metrics: None };
-        let loopback = "127.0.0.1:0".parse().expect("an address");
-        let admin = Admin::bind(loopback, Options { tokens, ..Options::default() }).expect("it listens");
-        admin.serve(&node(None));
-        let refusal = |token: Option<&str>| {
-            let endpoint = profile::Endpoint::new(admin.address(), token.map(str::to_owned));
-            endpoint.fetch(&profile::Query::default()).expect_err("it is refused").to_string()
-        };
-        assert!(refusal(None).ends_with(": a token is required; pass --admin-token-file"));
-        assert!(refusal(Some("other")).ends_with(": the token in --admin-token-file was rejected"));
         admin.stop();
     }
 

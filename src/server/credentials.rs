@@ -3,49 +3,26 @@
 //! Open connections keep what they were admitted with.
 
 mod audit;
-mod files;
-mod guessable;
 mod reload;
-mod secrets;
-mod status;
-mod watch;
 
 pub(crate) use audit::{Audit, Incident};
-pub use files::FileError;
-pub(crate) use secrets::Role;
-pub use secrets::read_token;
-pub(crate) use status::Status;
 
-use crate::tls::Identity;
 use parking_lot::{Mutex, RwLock};
 use reload::Reloader;
-use secrets::Secrets;
-use std::io;
 use std::sync::{Arc, OnceLock, Weak};
-use violet_base::config::{Config, PortConflict};
+use violet_base::config::Config;
 use violet_core::memcached::Users;
 use violet_core::node::Node;
-
-/// Why the node cannot be protected as the settings ask.
-#[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each message documents its variant")]
-pub enum CredentialsError {
-    #[error(transparent)]
-    Conflict(#[from] PortConflict),
-    #[error(transparent)]
-    File(#[from] FileError),
-    #[error("{0}: {1}")]
-    Secret(&'static str, String),
-    #[error("cannot start the thread that reloads certificates and passwords: {0}")]
-    Thread(#[source] io::Error),
-}
+use violet_startup::credentials::{CredentialsError, Secrets, Status};
+use violet_startup::tls::Identity;
 
 /// What all ports share. The default has only the development key.
 #[derive(Debug, Default)]
 pub struct Credentials {
     identity: RwLock<Option<Arc<Identity>>>,
     users: Option<Arc<Users>>,
-    pub(crate) secrets: Secrets,
+    /// The keys and tokens, which never change.
+    pub secrets: Secrets,
     pub(crate) status: Mutex<Status>,
     node: OnceLock<Weak<Node>>,
     pub(crate) audit: Audit,

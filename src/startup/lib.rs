@@ -1,21 +1,15 @@
-//! Prepares a node to serve: checks its settings and its host, negotiates its ID, and loads its data.
+//! Checks a node's settings before it starts, and reads its seed list, keys and certificates. Release builds do not optimise
+//! this crate, so no request may wait for it.
 //!
 //! This file is the fail-fast validation of addresses, the seed list and the random seed.
 //!
 //! Invariant: a node on a non-loopback address, or with a client credential, never starts with the development key.
 
-mod dry_run;
-pub(crate) mod heartbeat;
-pub mod huge_pages;
-pub(crate) mod id_negotiation;
-pub(crate) mod loading;
+pub mod credentials;
 pub mod loopback;
-pub mod preflight;
-pub(crate) mod resources;
-pub(crate) mod self_test;
+pub mod tls;
 
-use crate::credentials::{Credentials, Role};
-use crate::persistence::data;
+use credentials::{Role, Secrets};
 use rand::TryRng;
 use rand::rngs::{SysError, SysRng};
 use std::io;
@@ -31,7 +25,6 @@ use violet_client::servers::{self, Family, ServersError};
 use violet_core::node::Boot;
 use violet_core::node::Identity;
 use violet_core::node::disk::new_log;
-use violet_core::node::metadata::persisted_state::PersistedState;
 use violet_store::log::{Geometry, Space};
 use violet_wire::bulk::key;
 
@@ -144,17 +137,21 @@ pub struct Unused {
     pub skipped: Vec<String>,
 }
 
-/// The node's startup state, and the seeds that are not part of it.
+/// The node's startup state, and the seeds that are not part of it. `has_data` says whether its directory has data.
 ///
 /// # Errors
 /// [`BootError`] when a file cannot be used, or the settings do not fit together.
-pub fn boot(config: &Config, credentials: &Credentials, now: Instant) -> Result<(Boot, Unused), BootError> {
+pub fn boot(
+    config: &Config,
+    secrets: &Secrets,
+    now: Instant,
+    has_data: &dyn Fn() -> bool,
+) -> Result<(Boot, Unused), BootError> {
     check_addresses(config)?;
-    check_access(config, credentials)?;
+    check_access(config, secrets)?;
     check_storage(config)?;
-    let cluster_config = cluster_config(config, credentials)?;
-    let [client_keys, read_only_keys] =
-        [Role::Client, Role::ReadOnly].map(|role| credentials.secrets.keys(role));
+    let cluster_config = cluster_config(config, secrets)?;
+    let [client_keys, read_only_keys] = [Role::Client, Role::ReadOnly].map(|role| secrets.keys(role));
     let Listed { members: list, mut unknown, mut skipped, unreachable } = members(config)?;
     unreachable.map_or(Ok(()), Err)?;
     skipped.extend(loopback::check_listen_address(config.listen, config.address()));
@@ -163,7 +160,7 @@ pub fn boot(config: &Config, credentials: &Credentials, now: Instant) -> Result<
     check_port(config, &members)?;
     if !unknown.is_empty()
         && members.iter().all(|member| *member == config.address())
-        && !may_start_alone(config)
+        && !may_start_alone(config, has_data)
     {
         return Err(BootError::Unresolved(unknown.remove(0)));
     }
@@ -189,10 +186,7 @@ pub fn boot(config: &Config, credentials: &Credentials, now: Instant) -> Result<
     ))
 }
 
-fn cluster_config(
-    config: &Config,
-    Credentials { secrets, .. }: &Credentials,
-) -> Result<ClusterConfig, BootError> {
+fn cluster_config(config: &Config, secrets: &Secrets) -> Result<ClusterConfig, BootError> {
     let ((own, accepted), mut random) = (secrets.cluster_keys(), [0; size_of::<u128>()]);
     SysRng.try_fill_bytes(&mut random).map_err(BootError::Random)?;
     let cluster_config = ClusterConfig::new(own, config.shared())
@@ -204,9 +198,8 @@ fn cluster_config(
 }
 
 /// Whether the node may start although no other seed resolves: it has data, or `bootstrap-expect=1`.
-fn may_start_alone(config: &Config) -> bool {
-    let stored = || PersistedState::peek(&mut data::files_to_peek(config.data.as_ref()?).ok()?).ok()?;
-    config.bootstrap_expect == 1 || stored().is_some_and(|(state, _)| state.has_data())
+fn may_start_alone(config: &Config, has_data: &dyn Fn() -> bool) -> bool {
+    config.bootstrap_expect == 1 || has_data()
 }
 
 /// Refuses storage settings that do not fit together.
@@ -286,12 +279,12 @@ fn check_member_address(address: SocketAddr) -> Result<(), BootError> {
 ///
 /// # Errors
 /// [`BootError`], which names the setting to add.
-pub fn check_access(config: &Config, credentials: &Credentials) -> Result<(), BootError> {
+pub fn check_access(config: &Config, secrets: &Secrets) -> Result<(), BootError> {
     let missing_key = match (config.exposed_address(), config.client_credential()) {
         (Some(address), _) => Some(BootError::KeyRequired(address)),
         (None, credential) => credential.map(BootError::CredentialNeedsKey),
     };
-    let (own, accepted) = credentials.secrets.cluster_keys();
+    let (own, accepted) = secrets.cluster_keys();
     match missing_key {
         Some(error) if has_development_key(config) => Err(error),
         Some(_) if own == key::development() => Err(BootError::DevelopmentKey("cluster-key-file")),
@@ -457,7 +450,7 @@ mod tests {
             let parse = |text: &str| text.parse().expect("an address");
             let config =
                 Config { listen: parse(listen), advertise: advertise.map(parse), ..Config::default() };
-            boot(&config, &Credentials::default(), Instant::ZERO)
+            boot(&config, &Secrets::default(), Instant::ZERO, &|| false)
                 .map(|(boot, _)| boot.members)
                 .map_err(|error| error.to_string())
         };
@@ -479,7 +472,7 @@ mod tests {
             let parse = |text: &str| text.parse().expect("an address");
             let (listen, advertise, servers) = (parse(listen), advertise.map(parse), servers.cloned());
             let config = Config { listen, advertise, servers, ..Config::default() };
-            boot(&config, &Credentials::default(), Instant::ZERO)
+            boot(&config, &Secrets::default(), Instant::ZERO, &|| false)
                 .map(|_| ())
                 .map_err(|error| error.to_string())
         };

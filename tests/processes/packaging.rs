@@ -98,8 +98,7 @@ fn repository_file(path: &str) -> String {
 #[test]
 fn the_chart_has_current_copies_and_the_programs_version() {
     let chart = "planetlab/helm/violet";
-    for (directory, name) in [("src/server/admin/print", "alerts.yml"), ("src/packaging/backup", "backup.sh")]
-    {
+    for (directory, name) in [("src/cli/monitoring", "alerts.yml"), ("src/packaging/backup", "backup.sh")] {
         let (source, copy) = (format!("{directory}/{name}"), format!("{chart}/files/{name}"));
         assert!(repository_file(&source) == repository_file(&copy), "run: cp {source} {copy}");
     }

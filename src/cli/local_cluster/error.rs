@@ -11,7 +11,6 @@ use violet_base::config::{ConfigError, ItemConflict, OpenPort, StrictConflict, U
 
 /// Why a local cluster or its command could not start.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each message documents its variant")]
 pub enum ClusterError {
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -73,7 +72,6 @@ impl NodeDied {
 
 /// Why a node is not ready.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each message documents its variant")]
 pub enum NotReady {
     #[error("does not answer")]
     NoResponse,

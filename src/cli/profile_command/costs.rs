@@ -1,12 +1,12 @@
 //! What a request cost during a profile, from the nodes' counters before and after it.
 
-use super::growth::Growth;
 use super::{Sidecar, waits};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
+use violet_server::admin::profile::Growth;
 
 /// With fewer requests per node and second, the costs are those of an idle cluster.
 const LOADED_FROM: f64 = 1.0;

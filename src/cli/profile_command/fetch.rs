@@ -1,9 +1,5 @@
 //! The HTTP client of `violet profile`.
 
-use super::symbolizer::CHILD_TIME_MAX;
-use super::{Format, Profile, Query};
-use crate::admin::response::{TLS_REQUIRED, WARNING_HEADER};
-use crate::tls::{self, KeyPair, PairError};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, ErrorKind, Read, Write};
@@ -12,6 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use violet_cli_support::text;
+use violet_server::admin::profile::{CHILD_TIME_MAX, Format, Profile, Query};
+use violet_server::admin::{TLS_REQUIRED, WARNING_HEADER};
+use violet_startup::tls::{self, KeyPair, PairError};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// A busy node may take this much longer than the profile itself. It may start two child processes in turn.
@@ -23,7 +22,6 @@ const PEM_BYTES_MAX: usize = 256 << 10;
 
 /// Why [`Endpoint::fetch`] got no profile.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each message documents its variant")]
 pub enum FetchError {
     #[error("{0}: {1}{hint}", hint = if .1.kind() == ErrorKind::ConnectionReset { "; is the node running, and is this its admin port?" } else { "" })]
     Io(SocketAddr, #[source] io::Error),
@@ -185,6 +183,22 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use violet_server::admin::access::{Token, Tokens};
+    use violet_server::admin::{Admin, Options};
+
+    #[test]
+    fn a_profile_without_the_right_token_is_refused_with_the_flag() {
+        let tokens = Tokens { admin: Some(Token::new("s3cret")), metrics: None };
+        let loopback = "127.0.0.1:0".parse().expect("an address");
+        let admin = Admin::bind(loopback, Options { tokens, ..Options::default() }).expect("it listens");
+        let refusal = |token: Option<&str>| {
+            let endpoint = Endpoint::new(admin.address(), token.map(str::to_owned));
+            endpoint.fetch(&Query::default()).expect_err("it is refused").to_string()
+        };
+        assert!(refusal(None).ends_with(": a token is required; pass --admin-token-file"));
+        assert!(refusal(Some("other")).ends_with(": the token in --admin-token-file was rejected"));
+        admin.stop();
+    }
 
     #[test]
     fn a_truncated_or_foreign_response_is_not_a_profile() {

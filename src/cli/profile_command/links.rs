@@ -3,9 +3,9 @@
 //! A link is compared with its own lowest RTT, so distance alone never makes it slow. A link that has been slow since both
 //! ends started cannot be told from a long one.
 
-use super::growth::Growth;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use violet_server::admin::profile::Growth;
 
 /// A slow link's RTT is this many times its lowest, plus [`NOISE_SECONDS`]. Jitter stays below that.
 const SLOW_TIMES: f64 = 1.5;

@@ -1,11 +1,11 @@
 //! Samples nodes, each between two readings of its counters, and merges the stacks of one build.
 
-use super::render;
-use crate::cli::failure::Failure;
+use super::{Costs, Endpoint, FetchError, render};
+use crate::failure::Failure;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
-use violet::admin::profile::{self, Costs, Endpoint, FetchError, Format, Profile, Query, Raw};
+use violet_server::admin::profile::{self, Format, Profile, Query, Raw};
 
 /// The result of sampling.
 pub struct Taken {

@@ -1,11 +1,11 @@
 //! Where each node waited during a profile, which one is slow, and how its memory grew. A flame graph shows none of that.
 
-use super::growth::Growth;
 use super::links::{Link, Links};
-use crate::admin::prometheus::owner_label;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use violet_client::overview::MemoryOwners;
+use violet_server::admin::owner_label;
+use violet_server::admin::profile::Growth;
 
 /// A slow node's figure is this many times the median of the others. That is two buckets of a histogram.
 const SLOW_TIMES: f64 = 4.0;

@@ -1,4 +1,4 @@
-//! A sampling CPU profiler that is safe in production, and its client. Invariants: one profile runs at a time, and the
+//! A sampling CPU profiler that is safe in production. Invariants: one profile runs at a time, and the
 //! serving process never loads symbols.
 //!
 //! ```text
@@ -6,17 +6,14 @@
 //! outside: raw ─▶ symbols ─▶ render (flame graph, folded stacks or pprof's format)
 //! ```
 //!
-//! The second line runs in `violet profile`: on the caller's machine if that has the node's build (`fetch`), and
+//! The second line runs in `violet profile`: on the caller's machine if that has the node's build, and
 //! otherwise as a child process of the node (`symbolizer`).
 //!
 //! `pprof` demangles the names and draws the flame graph, but does not sample. Its signal handler hashes every frame
 //! with `_Unwind_FindEnclosingFunction`, even with the `frame-pointer` feature, and that takes the unwinder's and the
 //! loader's locks. Its collector also needs over 100 MB and a temporary file, which a read-only container lacks.
 
-mod costs;
-mod fetch;
 mod growth;
-mod links;
 mod names;
 mod objects;
 mod pprof_format;
@@ -25,22 +22,18 @@ mod raw;
 mod render;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod sampler;
-mod sidecar;
 mod slot;
 mod stack;
 mod symbolizer;
 mod symbols;
 mod tree;
-mod waits;
 
-pub use costs::Costs;
-pub use fetch::{Endpoint, FetchError, TlsFiles};
+pub use growth::Growth;
 pub use objects::{build_id, own_program};
 pub use query::{Format, HZ, Query, SECONDS};
 pub use raw::{Raw, RawError};
 pub use render::{RenderError, render};
-pub use sidecar::Sidecar;
-pub use symbolizer::{CHILD_FLAG, Symbolizer, answer_node};
+pub use symbolizer::{CHILD_FLAG, CHILD_TIME_MAX, Symbolizer, answer_node};
 
 use query::QueryError;
 use rustix::time::{ClockId, clock_gettime};

@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 const UNIX_SECONDS_MAX: u64 = 253_402_300_799;
 
 /// The body of the response to plaintext under `admin-tls=require`.
-pub(super) const TLS_REQUIRED: &str = "this port requires TLS; use https\n";
+pub const TLS_REQUIRED: &str = "this port requires TLS; use https\n";
 /// The header that says why a profile may mislead.
-pub(super) const WARNING_HEADER: &str = "Violet-Warning";
+pub const WARNING_HEADER: &str = "Violet-Warning";
 
 /// An HTTP response.
 #[derive(Debug, PartialEq, Eq)]

@@ -4,13 +4,13 @@
 //! reread too. Invariant: this changes only where the node looks; a member deleted from the list is still expected.
 
 use super::controller::Command;
-use crate::startup::{self, Listed};
 use mio::Waker;
 use std::io;
 use std::sync::{Arc, Weak};
 use violet_base::config::Config;
 use violet_base::time::{Duration, Instant};
 use violet_core::node::{Admission, Node};
+use violet_startup::Listed;
 
 /// The interval between lookups starts here when a member goes missing, and grows by half up to the maximum.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -73,7 +73,7 @@ fn look(config: &Config, node: &Weak<Node>, are_all_known: &mut bool) -> Option<
         return None;
     }
     // A list that cannot be read now may be in the middle of a change.
-    let listed = startup::members(config).ok();
+    let listed = violet_startup::members(config).ok();
     *are_all_known = listed.as_ref().is_some_and(|listed| listed.unknown.is_empty());
     Some(listed.unwrap_or_default())
 }

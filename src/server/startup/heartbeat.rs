@@ -2,7 +2,6 @@
 //!
 //! A slow replay also looks up the seed list again, on its own thread, because the other members may move meanwhile.
 
-use crate::startup;
 use crate::system::clock::Clock;
 use std::net::{SocketAddr, UdpSocket};
 use violet_base::config::Config;
@@ -52,7 +51,7 @@ fn start_lookups(config: Config) -> flume::Receiver<Vec<SocketAddr>> {
     let (results, received) = flume::bounded(1);
     let look = move || {
         while !results.is_disconnected() {
-            if let Ok(listed) = startup::members(&config) {
+            if let Ok(listed) = violet_startup::members(&config) {
                 let _ = results.send(listed.members.into_iter().map(|(address, _)| address).collect());
             }
             std::thread::sleep(LOOKUP_EVERY);

@@ -9,7 +9,7 @@
 const SHORT_NANOS: u64 = 700_000;
 
 /// Whether [`shorten`] can work.
-pub(crate) fn is_adjustable() -> bool {
+pub fn is_adjustable() -> bool {
     #[cfg(target_os = "linux")]
     return adjustable_attributes().is_some();
     #[cfg(not(target_os = "linux"))]

@@ -1,8 +1,8 @@
 //! Why a TLS connection has failed, in words that tell an operator what to change.
 
-use super::validity::date;
 use rustls::{AlertDescription, CertificateError, Error};
 use std::fmt;
+use violet_startup::tls::validity::date;
 
 /// The end of a TLS connection.
 #[derive(Debug)]

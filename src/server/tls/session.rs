@@ -183,9 +183,9 @@ impl io::Read for NoInput {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::{Identity, KeyPair};
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
     use std::io::Read;
+    use violet_startup::tls::{Identity, KeyPair, provider};
 
     struct SmallSocket<'a>(&'a mut [u8]);
 
@@ -205,7 +205,7 @@ mod tests {
         let identity = Identity::new(&own.unwrap(), None, 0);
         let mut roots = RootCertStore::empty();
         roots.add(pair.cert.der().clone()).unwrap();
-        let config = ClientConfig::builder_with_provider(crate::tls::identity::provider())
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

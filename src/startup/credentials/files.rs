@@ -16,17 +16,19 @@ pub struct FileError {
 
 /// A file, and the setting that names it.
 #[derive(Debug)]
-pub(super) struct File {
+pub struct File {
     pub(super) setting: &'static str,
     pub(super) path: PathBuf,
 }
 
 impl File {
-    pub(super) fn of(setting: &'static str, path: &Option<PathBuf>) -> Option<Self> {
+    /// The file that a setting names, if it is set.
+    pub fn of(setting: &'static str, path: &Option<PathBuf>) -> Option<Self> {
         Some(Self { setting, path: path.clone()? })
     }
 
-    pub(super) fn error(&self, reason: impl ToString) -> FileError {
+    /// An error that names the setting and the path.
+    pub fn error(&self, reason: impl ToString) -> FileError {
         FileError {
             setting: self.setting,
             path: self.path.clone(),
@@ -48,7 +50,7 @@ impl File {
     }
 
     /// A warning if it is world-readable. That is the default for Kubernetes Secrets, so it is no error.
-    pub(super) fn exposure(&self) -> Option<String> {
+    pub fn exposure(&self) -> Option<String> {
         let is_exposed =
             self.is_regular() && self.path.metadata().is_ok_and(|it| it.permissions().mode() & 0o004 != 0);
         is_exposed.then(|| {

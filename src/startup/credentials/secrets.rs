@@ -16,23 +16,29 @@ const SECRET_BYTES_MAX: usize = 4_096;
 
 /// What a secret is for, from the strongest to the weakest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub enum Role {
+    /// The cluster key, which permits everything.
     Cluster,
+    /// A key for reads and writes.
     Client,
+    /// A key for dumps and snapshots.
     Backup,
+    /// A key for reads.
     ReadOnly,
+    /// The token for the whole admin port.
     Admin,
+    /// The token for its monitoring endpoints.
     Metrics,
 }
 
 /// The secrets that the settings name. Of each role, the current one is first.
 #[derive(Default)]
-pub(crate) struct Secrets {
+pub struct Secrets {
     all: Vec<Secret>,
     /// The secrets that have two roles. The statistics report these.
-    pub(super) shared: Vec<String>,
+    pub shared: Vec<String>,
     /// Weaknesses that only the log may name.
-    pub(super) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 struct Secret {
@@ -46,7 +52,8 @@ struct Secret {
 }
 
 impl Secrets {
-    pub(super) fn load(config: &Config) -> Result<Self, CredentialsError> {
+    /// Reads the files that the settings name, and compares their secrets.
+    pub fn load(config: &Config) -> Result<Self, CredentialsError> {
         let files: [(_, &Option<PathBuf>, _, _); 10] = [
             ("cluster-key-file", &config.cluster_key_file, Role::Cluster, None),
             ("accepted-key-file", &config.accepted_key_file, Role::Cluster, None),
@@ -97,12 +104,13 @@ impl Secrets {
     }
 
     /// The cluster key, and one that is only accepted.
-    pub(crate) fn cluster_keys(&self) -> ([u8; 32], Option<[u8; 32]>) {
+    pub fn cluster_keys(&self) -> ([u8; 32], Option<[u8; 32]>) {
         let key = |setting| self.named(setting)?.as_cluster_key;
         (key("cluster-key-file").unwrap_or_else(key::development), key("accepted-key-file"))
     }
 
-    pub(crate) fn keys(&self, role: Role) -> Vec<AccessKey> {
+    /// The keys of a role.
+    pub fn keys(&self, role: Role) -> Vec<AccessKey> {
         self.all
             .iter()
             .filter(|secret| secret.role == role)
@@ -110,12 +118,13 @@ impl Secrets {
             .collect()
     }
 
-    pub(crate) fn token(&self, role: Role) -> Option<&str> {
+    /// The token of a role, if it has one.
+    pub fn token(&self, role: Role) -> Option<&str> {
         self.all.iter().find(|secret| secret.role == role)?.as_text.as_deref()
     }
 
     /// A warning if a password in this auth file is one of the secrets.
-    pub(super) fn compare_passwords(&self, file: &File, text: &str) -> Option<String> {
+    pub fn compare_passwords(&self, file: &File, text: &str) -> Option<String> {
         let mut passwords = text.lines().filter_map(|line| Some(line.trim().split_once(':')?.1));
         let same =
             passwords.find_map(|it| self.all.iter().find(|secret| secret.as_text.as_deref() == Some(it)))?;

@@ -10,20 +10,22 @@ const TEXT_CHARS_MAX: usize = 200;
 
 /// The state of the settings and the files.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Status {
+pub struct Status {
     settings: BTreeMap<String, String>,
     warnings: Vec<String>,
-    pub(super) shared_passwords: Vec<String>,
+    /// One warning for each password that is also another secret.
+    pub shared_passwords: Vec<String>,
     /// The earliest expiry among the certificates in force, in Unix time.
-    pub(crate) expires_at: Option<u64>,
+    pub expires_at: Option<u64>,
     /// Whether all certificates are valid now, and their worst current or upcoming problem.
-    pub(super) certificate_problem: Option<(bool, String)>,
+    pub certificate_problem: Option<(bool, String)>,
     /// Why a changed file is not fully in force.
-    pub(crate) reload_error: Option<String>,
+    pub reload_error: Option<String>,
 }
 
 impl Status {
-    pub(super) fn new(config: &Config, shared_secrets: &[String]) -> Self {
+    /// The state before any certificate or password is loaded.
+    pub fn new(config: &Config, shared_secrets: &[String]) -> Self {
         let mut settings = BTreeMap::new();
         let mut set = |name: &str, value: &str| _ = settings.insert(name.to_owned(), value.to_owned());
         set("admin-commands", config.admin_commands.name());
@@ -54,12 +56,13 @@ impl Status {
         Self { settings, warnings, ..Self::default() }
     }
 
-    pub(super) fn warnings(&self) -> impl Iterator<Item = &String> {
+    /// What weakens access control.
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
         self.warnings.iter().chain(&self.shared_passwords)
     }
 
     /// The report without its keys, which the node adds.
-    pub(super) fn report(&self) -> Access {
+    pub fn report(&self) -> Access {
         let short = |text: &String| String::from_iter(text.chars().take(TEXT_CHARS_MAX));
         let (valid, problem) = self
             .certificate_problem

@@ -7,24 +7,27 @@ use super::files::{File, FileError};
 /// The largest file. A system's whole bundle of CAs has about 220 KiB.
 const FILE_BYTES_MAX: usize = 256 * 1024;
 
-pub(super) struct Watch {
-    pub(super) file: File,
+/// A file that is read periodically.
+pub struct Watch {
+    /// The file.
+    pub file: File,
     is_reloadable: bool,
     /// The last stable contents. A deleted file is empty, and another error leaves them as they were.
-    pub(super) bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
     /// Why it cannot be read.
-    pub(super) error: Option<FileError>,
+    pub error: Option<FileError>,
     seen: Result<Vec<u8>, FileError>,
 }
 
 impl Watch {
-    pub(super) fn new(file: File) -> Result<Self, FileError> {
+    /// Reads the file for the first time.
+    pub fn new(file: File) -> Result<Self, FileError> {
         let (is_reloadable, bytes) = (file.is_regular(), file.read(FILE_BYTES_MAX)?);
         Ok(Self { file, is_reloadable, seen: Ok(bytes.clone()), bytes, error: None })
     }
 
     /// Reads the file. Returns whether its contents or its error have changed; `None` while it is changing.
-    pub(super) fn poll(&mut self) -> Option<bool> {
+    pub fn poll(&mut self) -> Option<bool> {
         if !self.is_reloadable {
             return Some(false);
         }

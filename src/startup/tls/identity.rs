@@ -12,20 +12,22 @@ use std::sync::Arc;
 
 /// This node's certificate and key, and the CAs of its clients.
 #[derive(Debug)]
-pub(crate) struct Identity {
-    pub(crate) memcached: Arc<ServerConfig>,
+pub struct Identity {
+    /// With CAs, it requires a client certificate.
+    pub memcached: Arc<ServerConfig>,
     /// It admits clients without a certificate, which may then ask for health checks.
-    pub(crate) admin: Arc<ServerConfig>,
+    pub admin: Arc<ServerConfig>,
     /// The Unix time at which one of the CAs has expired. `rustls` ignores their dates.
-    pub(crate) outdated_at: u64,
+    pub outdated_at: u64,
 }
 
 /// The usable CAs of a file. Without any, no certificate is accepted.
 #[derive(Debug)]
-pub(crate) struct ClientCas(Vec<(TrustAnchor<'static>, Validity)>);
+pub struct ClientCas(Vec<(TrustAnchor<'static>, Validity)>);
 
 impl Identity {
-    pub(crate) fn new(pair: &KeyPair, cas: Option<&ClientCas>, now: u64) -> Self {
+    /// The configurations for this key pair and these CAs, at this Unix time.
+    pub fn new(pair: &KeyPair, cas: Option<&ClientCas>, now: u64) -> Self {
         let config = |requires_certificate: bool| {
             let verifier = cas.map_or_else(WebPkiClientVerifier::no_client_auth, |cas| {
                 cas.verifier(requires_certificate, now)
@@ -49,7 +51,7 @@ impl Identity {
 
 impl ClientCas {
     /// Parses a PEM file of CA certificates. Returns the usable ones, and the first error if there is one.
-    pub(crate) fn parse(bytes: &[u8]) -> (Self, Option<String>) {
+    pub fn parse(bytes: &[u8]) -> (Self, Option<String>) {
         let (mut store, mut validities, mut fault) = (RootCertStore::empty(), Vec::new(), None);
         for (number, parsed) in (1..).zip(pem::certificates(bytes)) {
             let add = |(der, validity)| {
@@ -63,7 +65,8 @@ impl ClientCas {
         (Self(store.roots.into_iter().zip(validities).collect()), fault)
     }
 
-    pub(crate) fn validities(&self) -> impl Iterator<Item = Validity> {
+    /// The validity period of each CA.
+    pub fn validities(&self) -> impl Iterator<Item = Validity> {
         self.0.iter().map(|(_, validity)| *validity)
     }
 
@@ -87,7 +90,7 @@ impl ClientCas {
 }
 
 /// The configuration of a client of the admin port, or what is wrong with its CAs.
-pub(crate) fn client_config(cas: &[u8], pair: Option<KeyPair>) -> Result<ClientConfig, String> {
+pub fn client_config(cas: &[u8], pair: Option<KeyPair>) -> Result<ClientConfig, String> {
     let mut store = RootCertStore::empty();
     pem::chain(cas)?
         .into_iter()
@@ -104,6 +107,7 @@ pub(crate) fn client_config(cas: &[u8], pair: Option<KeyPair>) -> Result<ClientC
 }
 
 #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds with a C compiler alone")]
-pub(super) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+/// The one crypto provider.
+pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -11,7 +11,7 @@ use x509_cert::name::Name;
 
 /// A chain whose first certificate matches the key.
 #[derive(Debug)]
-pub(crate) struct KeyPair {
+pub struct KeyPair {
     key: Arc<CertifiedKey>,
     validities: Vec<Validity>,
     is_unlinked: bool,
@@ -19,13 +19,16 @@ pub(crate) struct KeyPair {
 
 /// The file at fault, and why.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum PairError {
+pub enum PairError {
+    /// The certificate file.
     Chain(String),
+    /// The key file.
     Key(String),
 }
 
 impl KeyPair {
-    pub(crate) fn parse(chain: &[u8], key: &[u8]) -> Result<Self, PairError> {
+    /// Parses the two PEM files, and checks that they belong together.
+    pub fn parse(chain: &[u8], key: &[u8]) -> Result<Self, PairError> {
         let (chain, validities): (Vec<_>, _) =
             pem::chain(chain).map_err(PairError::Chain)?.into_iter().unzip();
         let key = pem::private_key(key).map_err(PairError::Key)?;
@@ -40,12 +43,12 @@ impl KeyPair {
     }
 
     /// The validity periods of all certificates in the chain.
-    pub(crate) fn validities(&self) -> impl Iterator<Item = Validity> {
+    pub fn validities(&self) -> impl Iterator<Item = Validity> {
         self.validities.iter().copied()
     }
 
     /// Why clients that accept the old pair would reject this one.
-    pub(crate) fn regression_from(&self, old: &Self, now: u64) -> Option<String> {
+    pub fn regression_from(&self, old: &Self, now: u64) -> Option<String> {
         let lacks_issuer = || {
             let leaf = names_of(&self.key.cert[0]);
             let earlier = || old.key.cert[1..].iter().map(names_of);
@@ -67,7 +70,7 @@ impl KeyPair {
     }
 
     /// A message if the chain has several certificates, but none of them has issued the first.
-    pub(crate) fn broken_link(&self) -> Option<String> {
+    pub fn broken_link(&self) -> Option<String> {
         self.is_unlinked.then(|| "none of the other certificates has issued the first".to_owned())
     }
 }

@@ -18,7 +18,8 @@ pub(super) type Certificate = CertificateInner<Raw>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     not_before: u64,
-    pub(crate) not_after: u64,
+    /// The last second.
+    pub not_after: u64,
 }
 
 impl Validity {
@@ -38,7 +39,7 @@ impl Validity {
     }
 
     /// The [problem](Self::problem) of the certificate at this position in its file.
-    pub(crate) fn problem_at(&self, index: usize, now: u64) -> Option<String> {
+    pub fn problem_at(&self, index: usize, now: u64) -> Option<String> {
         self.problem(now)
             .map(|problem| if index == 0 { problem } else { format!("section {}: {problem}", index + 1) })
     }
@@ -59,7 +60,7 @@ impl Validity {
 }
 
 /// A Unix time as in RFC 3339.
-pub(crate) fn date(seconds: u64) -> String {
+pub fn date(seconds: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(UNIX_SECONDS_MAX)))
         .to_string()
 }

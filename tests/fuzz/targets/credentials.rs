@@ -2,7 +2,7 @@
 
 use super::tagged;
 use violet::memcached::{Role, Users};
-use violet::server::tls::validity::Validity;
+use violet::startup::tls::validity::Validity;
 use violet_cli_support::text;
 
 pub fn check(input: &[u8]) -> Option<()> {

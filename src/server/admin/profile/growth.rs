@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The growth of each series.
 #[derive(Debug)]
-pub(super) struct Growth {
+pub struct Growth {
     seconds: f64,
     series: BTreeMap<String, f64>,
     /// The second reading.
@@ -14,7 +14,8 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    pub(super) fn between(before: &str, after: &str, time: Duration) -> Self {
+    /// Compares two bodies of `/metrics` that were read `time` apart.
+    pub fn between(before: &str, after: &str, time: Duration) -> Self {
         let before = series(before);
         let grown = |(name, value): (&str, f64)| (name.to_owned(), value - before.get(name).unwrap_or(&0.0));
         Self {
@@ -25,7 +26,7 @@ impl Growth {
     }
 
     /// The latest values of a gauge whose only label is `member`.
-    pub(super) fn by_member(&self, gauge: &str) -> BTreeMap<SocketAddr, f64> {
+    pub fn by_member(&self, gauge: &str) -> BTreeMap<SocketAddr, f64> {
         let sample = |line: &str| {
             let (member, value) = line.strip_prefix(gauge)?.strip_prefix("{member=\"")?.split_once("\"} ")?;
             Some((member.parse().ok()?, value.parse().ok()?))
@@ -34,7 +35,7 @@ impl Growth {
     }
 
     /// The name, value and default of each setting that the node reports as changed. `None` if its release reports none.
-    pub(super) fn settings(&self) -> Option<Vec<[&str; 3]>> {
+    pub fn settings(&self) -> Option<Vec<[&str; 3]>> {
         let samples = self.after.lines().filter_map(|line| line.strip_prefix("violet_setting_info{"));
         let values = samples.map(|labels| Vec::from_iter(labels.split('"').skip(1).step_by(2)));
         let all = values.filter_map(|values| values.try_into().ok());
@@ -42,29 +43,29 @@ impl Growth {
     }
 
     /// The latest value of one series.
-    pub(super) fn latest(&self, name: &str) -> Option<f64> {
+    pub fn latest(&self, name: &str) -> Option<f64> {
         self.after.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
     /// The growth of one series.
-    pub(super) fn count(&self, name: &str) -> Option<f64> {
+    pub fn count(&self, name: &str) -> Option<f64> {
         self.series.get(name).copied()
     }
 
     /// The rest of the name and the growth per second of each series with this prefix.
-    pub(super) fn rates(&self, prefix: &str) -> impl Iterator<Item = (&str, f64)> {
+    pub fn rates(&self, prefix: &str) -> impl Iterator<Item = (&str, f64)> {
         self.series
             .iter()
             .filter_map(move |(name, growth)| Some((name.strip_prefix(prefix)?, growth / self.seconds)))
     }
 
     /// The total growth per second of the series with this prefix, or `None` if the node's release lacks the metric.
-    pub(super) fn rate(&self, prefix: &str) -> Option<f64> {
+    pub fn rate(&self, prefix: &str) -> Option<f64> {
         self.rates(prefix).map(|(_, rate)| rate).reduce(|a, b| a + b)
     }
 
     /// The upper bound of the bucket with a histogram's 99th percentile, over all its labels. `None` without samples.
-    pub(super) fn p99(&self, histogram: &str) -> Option<f64> {
+    pub fn p99(&self, histogram: &str) -> Option<f64> {
         let mut buckets: BTreeMap<&str, f64> = BTreeMap::new();
         for (name, count) in self.series.iter().filter(|(name, _)| name.starts_with(histogram)) {
             if let Some((_, bound)) = name.split_once("le=\"") {

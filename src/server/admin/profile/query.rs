@@ -119,7 +119,7 @@ impl Query {
     }
 
     /// The query string that [`Query::parse`] reads.
-    pub(super) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let Self { seconds, hz, format, with_system, with_time, build } = self;
         let time = if *with_time { "&time=on" } else { "" };
         let system = if *with_system { "on" } else { "off" };

@@ -28,7 +28,7 @@ const CHILD_BYTES_MIN: u64 = 48 << 20;
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 const ERROR_BYTES_MAX: u64 = 1 << 10;
 /// The child's timeout. It needs about a second of CPU time, but has a low priority.
-pub(super) const CHILD_TIME_MAX: Duration = Duration::from_secs(60);
+pub const CHILD_TIME_MAX: Duration = Duration::from_secs(60);
 /// The time limit of the child process once the node is stopping or the profile is displaced.
 const STOPPING_TIME_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
