@@ -1,9 +1,9 @@
 //! Advice for a flag of `serve` that was given to `cluster`, or the reverse, and for that of a removed setting.
 //! Clap only suggests similar spellings.
 
+use crate::local_cluster::OWN_SETTINGS;
 use clap::error::{ContextKind, ErrorKind};
-use violet::config::{RemovedSetting, Setting};
-use violet::local_cluster::OWN_SETTINGS;
+use violet_base::config::{RemovedSetting, Setting};
 
 /// The error line, if the subcommand expresses the unknown flag in another way.
 pub fn explain(subcommand: &str, error: &clap::Error) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use super::home;
 use clap::{Arg, ArgAction, Command, value_parser};
-use violet::config::{SETTINGS, Setting};
+use violet_base::config::{SETTINGS, Setting};
 
 /// The subcommand's definition.
 pub fn command() -> Command {

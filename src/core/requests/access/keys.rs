@@ -52,10 +52,14 @@ impl AccessKeys {
     }
 
     /// Each key's role, ID and request count, for the statistics.
-    pub(super) fn to_json(&self) -> serde_json::Value {
+    pub(super) fn usage(&self) -> Vec<violet_stats::AccessKeyUsage> {
         let report = |key: &Arc<AcceptedKey>| {
             let id = format!("{:08x}", u64::from_be_bytes(key.key.id()) >> u32::BITS);
-            serde_json::json!({ "role": key.role, "id": id, "requests": key.requests.load(Ordering::Relaxed) })
+            violet_stats::AccessKeyUsage {
+                id,
+                requests: key.requests.load(Ordering::Relaxed),
+                role: key.role.into(),
+            }
         };
         self.0.iter().map(report).collect()
     }

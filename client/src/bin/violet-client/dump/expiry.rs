@@ -39,5 +39,5 @@ impl ExpiryClock {
 }
 
 fn ahead_ms(stats: &str) -> Option<u64> {
-    serde_json::from_str::<serde_json::Value>(stats).ok()?["clock"]["cluster_time_ahead_ms"].as_u64()
+    violet_stats::Stats::parse(stats)?.clock?.cluster_time_ahead_ms.try_into().ok()
 }
