@@ -10,7 +10,8 @@
 //! A member that does not read its response, or sends slowly, stalls only itself, and only until its deadline. An idle
 //! connection keeps no buffers. An unauthenticated one holds the memory of one TLS handshake, until another displaces it.
 //!
-//! A connection that carries frames is authenticated here, and then moves to the thread of the [`streams`].
+//! Requests travel only over TLS. A connection that carries frames has none, since they are encrypted. It is authenticated here,
+//! and then moves to the thread of the [`streams`].
 //!
 //! Deliberately not here: retries (the control plane knows whether they make sense), and the meaning of requests.
 
@@ -51,7 +52,7 @@ const ASKS_PASSED_ON_MAX: usize = 128;
 const OUTCOMES_PASSED_ON_MAX: usize = 16;
 /// The longest poll timeout. Correctness does not depend on it.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// The buffer for hellos, frame headers and one TLS record. Unencrypted bodies are read in place.
+/// The buffer for hellos, frame headers and one TLS record. The bodies of a frame stream are read in place.
 const SCRATCH_BYTES: usize = 16 * 1024;
 const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
@@ -61,8 +62,6 @@ const CONNECTIONS_FROM: usize = 2;
 pub(super) trait BulkPlane: Send + Sync + 'static {
     /// Whether this ID may send requests, as another member or a client program.
     fn is_member(&self, id: MemberId) -> bool;
-    /// Whether connections to members use TLS.
-    fn encrypts(&self) -> bool;
     /// Whether a credential admits a connection from this address, and permits a request.
     fn admit(&self, source: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal>;
     /// The priority of an unauthenticated connection, judged by its source address.
@@ -77,8 +76,6 @@ pub(super) trait BulkPlane: Send + Sync + 'static {
     fn on_client_stream(&self, _stream: TcpStream) {}
     /// Takes over a member's connection that carries frames.
     fn on_frame_stream(&self, _from: MemberId, _pipe: pipe::Pipe) {}
-    /// Takes a frame that 0.7.0 has sent as a bulk request, whose own tag is yet to be verified; `false` if the sender may not send one.
-    fn on_frame(&self, from: MemberId, frame: Vec<u8>) -> bool;
     /// Appends the response to a request. Returns `false` if the request is malformed.
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool;
     /// If the response just made must wait for an fsync, requests one and returns the log offset that it must cover.
@@ -122,8 +119,6 @@ pub(super) struct Identity {
     pub(super) generation: Generation,
     /// The key for a new connection. It changes if the node corrects its founding replica count.
     pub(super) key: Box<dyn Fn() -> BulkKey + Send>,
-    /// Refuse connections without TLS.
-    pub(super) requires_tls: bool,
 }
 
 /// The result of a request: its response, or `None` if it failed.
@@ -291,7 +286,7 @@ enum End {
     Forged,
     /// Its TLS handshake named a key that this side does not have.
     WrongKey,
-    /// It has no TLS, which is required.
+    /// It has no TLS, and is no frame stream.
     Plaintext,
     /// A backup key does not permit its request.
     Forbidden,
@@ -335,7 +330,9 @@ impl End {
     fn cause(self) -> Option<&'static str> {
         match self {
             Self::WrongKey => Some("it has the wrong cluster key or backup key"),
-            Self::Plaintext => Some("it is not encrypted (peer-encryption=require); upgrade its program"),
+            Self::Plaintext => {
+                Some("it is not encrypted; upgrade its program, or remove peer-encryption=accept there")
+            }
             Self::Forbidden => Some("a backup key cannot write or administer"),
             Self::NotAllowed => Some("its address is not in allow-clients"),
             Self::Displaced => Some("it had not authenticated, and a newer connection needed its place"),
@@ -377,7 +374,7 @@ impl<P: BulkPlane> BulkThread<P> {
             self.drive_ready();
             self.answering.expire(&mut self.tools);
             self.asking.expire(&mut self.tools);
-            self.asking.open_waiting(self.plane.encrypts(), &mut self.tools);
+            self.asking.open_waiting(&mut self.tools);
         }
         Ok(())
     }

@@ -95,7 +95,7 @@ fn start(settings: &[(&str, &str)], members: &[SocketAddr]) -> Server {
         now: clock.now(),
         pid: std::process::id(),
         seed: 1,
-        cluster_config: ClusterConfig::new([7; 32], config.shared()),
+        cluster_config: ClusterConfig::new([7; 32], config.shared(), 0),
         members: members.to_vec(),
         log: None,
         huge_pages: false,

@@ -30,7 +30,7 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
             now: clock.now(),
             pid: std::process::id(),
             seed: index as u64,
-            cluster_config: ClusterConfig::new([7; 32], config.shared()),
+            cluster_config: ClusterConfig::new([7; 32], config.shared(), 0),
             members: members.clone(),
             log: None,
             huge_pages: false,

@@ -18,7 +18,7 @@ use violet_client::{AccessKey, Client, Error, ItemError};
 const KEYS: [&str; 8] =
     ["peer", "client", "read-only", "backup", "old-peer", "old-client", "old-read-only", "old-backup"];
 const ROLES: &str = "client-key-file=client.key read-only-key-file=read-only.key backup-key-file=backup.key";
-const REQUIRE: &str = "peer-encryption=require client-encryption=require";
+const REQUIRE: &str = "client-encryption=require";
 /// Only a stream carries a value of this length.
 const LARGE_BYTES: usize = 200_000;
 /// The exit code of `violet-client` for a refusal.
@@ -48,12 +48,12 @@ impl Site {
         site
     }
 
-    /// Members that require encryption. Their admin ports follow their own.
+    /// Members that require their clients to encrypt. Their admin ports follow their own.
     fn cluster(nodes: u16, flags: &[&str]) -> Self {
         let (mut site, port) = (Self::new(), ports::free(2 * nodes));
         let mut command = cluster(nodes, port, &site.path("nodes"));
         command.current_dir(&site.directory).args(["--admin-port", &(port + nodes).to_string()]).args(flags);
-        command.args(ROLES.split(' ').chain(REQUIRE.split(' ')).flat_map(|setting| ["--set", setting]));
+        command.args(ROLES.split(' ').chain([REQUIRE]).flat_map(|setting| ["--set", setting]));
         site.process = Some(Process::start_cluster(&mut command));
         site.address.set_port(port);
         site
@@ -193,6 +193,18 @@ fn a_key_in_two_roles_is_refused_at_startup() {
             &mut site.serve(&format!("admin=127.0.0.1:0 admin-token-file=old-peer.key {settings}")),
         );
         assert!(refusal.contains(expected), "{refusal}");
+    }
+}
+
+#[test]
+fn a_node_that_would_send_plaintext_is_refused_with_the_remedy() {
+    let site = Site::new();
+    for settings in ["peer-encryption=accept", "peer-encryption=accept check"] {
+        let refusal = refusal_of(&mut site.serve(settings));
+        assert!(refusal.contains("members always encrypt; remove the setting"), "{refusal}");
+    }
+    for value in ["auto", "send", "require"] {
+        assert!(site.serve(&format!("peer-encryption={value} check")).output().unwrap().status.success());
     }
 }
 

@@ -1,4 +1,4 @@
-//! The keys and nonces of encrypted frames: AES-256-GCM under keys that HKDF derives from the lane's key.
+//! The keys and nonces of frames: AES-256-GCM under keys that HKDF derives from the lane's key.
 //!
 //! A process numbers all its frames with one 128-bit counter, which starts at a random value and travels in each frame. The high
 //! 108 bits select the key and the low 20 are the nonce. A receiver therefore needs no handshake.
@@ -46,7 +46,7 @@ pub(super) struct FrameCipher {
     lane: [u8; 4],
     /// By founding count: this node's member key, and one that is only accepted.
     member_keys: [([u8; 32], Option<[u8; 32]>); FoundingCount::VALUES],
-    numbers: Option<FrameNumbers>,
+    numbers: FrameNumbers,
     own: RwLock<Option<(KeyId, Cipher)>>,
     /// Only an authentic frame adds a key, so forged ones evict none.
     others: [RwLock<KeySet>; SETS],
@@ -70,7 +70,7 @@ impl FrameCipher {
         header: &[u8],
         bytes: &mut [u8],
     ) -> (u128, [u8; TAG_BYTES]) {
-        let number = self.numbers.as_ref().expect("every mode that encrypts comes with frame numbers").next();
+        let number = self.numbers.next();
         let (id, nonce) = split(founding, number);
         if let Some((_, cipher)) = self.own.read().as_ref().filter(|(cached, _)| *cached == id) {
             return (number, cipher.encrypt(nonce, header, bytes));
@@ -124,11 +124,10 @@ fn split(founding: usize, number: u128) -> (KeyId, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::PeerEncryption;
     use std::collections::BTreeSet;
 
     fn cluster_config(first: u128) -> ClusterConfig {
-        ClusterConfig::new([1; 32], Vec::new()).encrypting(PeerEncryption::Send, first)
+        ClusterConfig::new([1; 32], Vec::new(), first)
     }
 
     fn encrypt_zeros(cipher: &FrameCipher) -> (u128, [u8; TAG_BYTES], [u8; 16]) {

@@ -10,15 +10,15 @@
 //! Frames are split above 1,232 bytes. The fragments of one are padded to one length, so that UDP GSO can send them in one
 //! pass through the network stack. TCP would need a warm connection per pair, and adds head-of-line blocking.
 
-use super::{ENCRYPTION_BYTES, ENVELOPE_BYTES, JOINED_BYTES_MAX, WRAPPER_BYTES};
+use super::{HEADER_BYTES, JOINED_BYTES_MAX, WRAPPER_BYTES};
 use crate::ids::{Generation, MemberId};
 use crate::time::{Duration, Instant};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The message kind, an empty acknowledgement list and the fields of [`Fragment`].
-const HEADER_BYTES: usize = 1 + 1 + 8 + 4 + 1;
-/// The largest payload of a fragment in an unencrypted frame.
-pub const FRAGMENT_BYTES_MAX: usize = JOINED_BYTES_MAX - ENVELOPE_BYTES - HEADER_BYTES;
+const FIELDS_BYTES: usize = 1 + 1 + 8 + 4 + 1;
+/// The largest payload of a fragment.
+pub const FRAGMENT_BYTES_MAX: usize = JOINED_BYTES_MAX - HEADER_BYTES - FIELDS_BYTES;
 /// Data fragments per parity fragment: enough for the largest protobuf value.
 pub const GROUP_FRAGMENTS: usize = 9;
 /// The largest body that is reassembled; no datagram is larger.
@@ -33,13 +33,13 @@ const WHOLES_MAX: usize = 1_024;
 /// A body with this bit in its ID has shorter fragments, which fit a packet when they are wrapped for a relay.
 pub const WRAPPED_BIT: u64 = 1 << 63;
 
-const _: () = assert!(Shape::of(WRAPPED_BIT, WHOLE_BYTES_MAX, true).fragments() <= u128::BITS as usize);
+const _: () = assert!(Shape::of(WRAPPED_BIT, WHOLE_BYTES_MAX).fragments() <= u128::BITS as usize);
 
-/// The largest payload of a fragment. All fragments of a body are encrypted, or none is.
+/// The largest payload of a fragment, which is smaller if a relay wraps it.
 #[must_use]
 #[inline]
-pub const fn bytes_max(is_encrypted: bool, is_wrapped: bool) -> usize {
-    FRAGMENT_BYTES_MAX - is_encrypted as usize * ENCRYPTION_BYTES - is_wrapped as usize * WRAPPER_BYTES
+pub const fn bytes_max(is_wrapped: bool) -> usize {
+    FRAGMENT_BYTES_MAX - is_wrapped as usize * WRAPPER_BYTES
 }
 
 /// One fragment of a frame body.
@@ -51,14 +51,14 @@ pub struct Fragment<'a> {
     pub whole_bytes: u32,
     /// Its position; parity fragments come last.
     pub index: u8,
-    /// Its payload.
+    /// Its payload. The last data fragment is padded with zeros to the length of the others.
     pub bytes: &'a [u8],
 }
 
 /// How a body of a given length is split.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
-    /// Data fragments. All but the last have `fragment_bytes`.
+    /// Data fragments. The last one includes padding.
     parts: usize,
     /// Groups, each with one parity fragment.
     groups: usize,
@@ -66,8 +66,8 @@ struct Shape {
 }
 
 impl Shape {
-    const fn of(whole: u64, whole_bytes: usize, is_encrypted: bool) -> Self {
-        let parts = whole_bytes.div_ceil(bytes_max(is_encrypted, whole & WRAPPED_BIT != 0));
+    const fn of(whole: u64, whole_bytes: usize) -> Self {
+        let parts = whole_bytes.div_ceil(bytes_max(whole & WRAPPED_BIT != 0));
         let parts = if parts == 0 { 1 } else { parts };
         Self { parts, groups: parts.div_ceil(GROUP_FRAGMENTS), fragment_bytes: whole_bytes.div_ceil(parts) }
     }
@@ -82,30 +82,25 @@ impl Shape {
     }
 }
 
-impl Fragment<'_> {
-    /// The zeros that make it as long as the other fragments of its body, so that GSO can send them together. Receivers accept
-    /// them since [`BATCHES_SINCE`](super::BATCHES_SINCE).
-    #[must_use]
-    pub fn padding_bytes(&self, is_encrypted: bool) -> usize {
-        Shape::of(self.whole, self.whole_bytes as usize, is_encrypted).fragment_bytes - self.bytes.len()
-    }
-}
-
 /// The first fragment of a body.
 #[must_use]
-pub fn first(whole: u64, bytes: &[u8], is_encrypted: bool) -> Fragment<'_> {
-    let length = Shape::of(whole, bytes.len(), is_encrypted).fragment_bytes;
+pub fn first(whole: u64, bytes: &[u8]) -> Fragment<'_> {
+    let length = Shape::of(whole, bytes.len()).fragment_bytes;
     Fragment { whole, whole_bytes: bytes.len() as u32, index: 0, bytes: &bytes[..length] }
 }
 
 /// Emits the data fragments of a body, then its parity fragments.
-pub fn cut(whole: u64, bytes: &[u8], is_encrypted: bool, mut send: impl FnMut(Fragment<'_>)) {
-    let shape = Shape::of(whole, bytes.len(), is_encrypted);
+pub fn cut(whole: u64, bytes: &[u8], mut send: impl FnMut(Fragment<'_>)) {
+    let shape = Shape::of(whole, bytes.len());
     let whole_bytes = bytes.len() as u32;
-    for (index, part) in (0..).zip(bytes.chunks(shape.fragment_bytes)) {
+    let spare = &mut [0; FRAGMENT_BYTES_MAX][..shape.fragment_bytes];
+    for (index, mut part) in (0..).zip(bytes.chunks(shape.fragment_bytes)) {
+        if part.len() < shape.fragment_bytes {
+            spare[..part.len()].copy_from_slice(part);
+            part = spare;
+        }
         send(Fragment { whole, whole_bytes, index, bytes: part });
     }
-    let spare = &mut [0; FRAGMENT_BYTES_MAX][..shape.fragment_bytes];
     for group in 0..shape.groups {
         spare.fill(0);
         let parts = bytes.chunks(shape.fragment_bytes).skip(group).step_by(shape.groups);
@@ -142,7 +137,6 @@ struct Whole {
     sender: Sender,
     number: u64,
     length: usize,
-    is_encrypted: bool,
     since: Instant,
     /// A bitmap of the received fragments.
     present: u128,
@@ -164,29 +158,20 @@ pub struct Reassembly {
 
 impl Reassembly {
     /// Adds a fragment, and returns the body if that completes it.
-    pub fn add(
-        &mut self,
-        now: Instant,
-        sender: Sender,
-        fragment: &Fragment<'_>,
-        is_encrypted: bool,
-    ) -> Reassembled {
+    pub fn add(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>) -> Reassembled {
         let length = fragment.whole_bytes as usize;
-        let (shape, index) = (Shape::of(fragment.whole, length, is_encrypted), usize::from(fragment.index));
-        let from = index * shape.fragment_bytes;
-        let is_last_part = index + 1 == shape.parts;
-        let wanted = if is_last_part { length - from.min(length) } else { shape.fragment_bytes };
+        let (shape, index) = (Shape::of(fragment.whole, length), usize::from(fragment.index));
         let is_possible = 1 < shape.parts && length <= WHOLE_BYTES_MAX && index < shape.fragments();
-        if !is_possible || ![wanted, shape.fragment_bytes].contains(&fragment.bytes.len()) {
+        if !is_possible || fragment.bytes.len() != shape.fragment_bytes {
             return Reassembled::Odd;
         }
-        let place = self.place(now, sender, fragment, is_encrypted);
+        let place = self.place(now, sender, fragment);
         let whole = &mut self.wholes[place];
-        if whole.bytes.is_empty() || (whole.length, whole.is_encrypted) != (length, is_encrypted) {
+        if whole.bytes.is_empty() || whole.length != length {
             return Reassembled::Kept;
         }
         whole.present |= 1 << index;
-        whole.bytes[from..from + wanted].copy_from_slice(&fragment.bytes[..wanted]);
+        whole.bytes[index * shape.fragment_bytes..][..shape.fragment_bytes].copy_from_slice(fragment.bytes);
         let Some(holes) = whole.holes(shape) else { return Reassembled::Kept };
         for (group, hole) in &holes {
             whole.fill(shape, *group, *hole);
@@ -204,7 +189,7 @@ impl Reassembly {
     }
 
     /// The index of the fragment's body. A new body may evict old ones.
-    fn place(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>, is_encrypted: bool) -> usize {
+    fn place(&mut self, now: Instant, sender: Sender, fragment: &Fragment<'_>) -> usize {
         // The fragments of a body usually arrive together.
         if self.wholes.back().is_some_and(|last| last.number == fragment.whole && last.sender == sender) {
             return self.wholes.len() - 1;
@@ -212,7 +197,7 @@ impl Reassembly {
         if let Some(place) = self.index.get(&(fragment.whole, sender)) {
             return (place - self.evicted) as usize;
         }
-        let shape = Shape::of(fragment.whole, fragment.whole_bytes as usize, is_encrypted);
+        let shape = Shape::of(fragment.whole, fragment.whole_bytes as usize);
         let bytes = shape.fragments() * shape.fragment_bytes;
         while let Some(oldest) = self.wholes.front()
             && (GATHERED_FOR <= now.since(oldest.since)
@@ -232,7 +217,6 @@ impl Reassembly {
             sender,
             number,
             length,
-            is_encrypted,
             since: now,
             present: 0,
             bytes: vec![0; bytes],
@@ -294,12 +278,12 @@ mod tests {
     /// Delivers all fragments but the lost ones, and returns the result.
     fn send(reassembly: &mut Reassembly, whole: u64, bytes: &[u8], lost: &[u8]) -> Option<(Vec<u8>, bool)> {
         let mut outcome = None;
-        cut(whole, bytes, false, |fragment| {
+        cut(whole, bytes, |fragment| {
             assert!(fragment.bytes.len() <= FRAGMENT_BYTES_MAX);
             if lost.contains(&fragment.index) {
                 return;
             }
-            match reassembly.add(at(10), SENDER, &fragment, false) {
+            match reassembly.add(at(10), SENDER, &fragment) {
                 Reassembled::Kept => {}
                 Reassembled::Whole { bytes, recovered } => {
                     assert!(outcome.replace((bytes, recovered)).is_none(), "it is handed out once");
@@ -313,7 +297,7 @@ mod tests {
     #[test]
     fn one_piece_of_each_group_may_be_lost_whichever_it_is() {
         for length in [FRAGMENT_BYTES_MAX + 1, 2 * FRAGMENT_BYTES_MAX, 10_000, 20_000, WHOLE_BYTES_MAX] {
-            let (bytes, shape) = (contents(length), Shape::of(0, length, false));
+            let (bytes, shape) = (contents(length), Shape::of(0, length));
             let mut reassembly = Reassembly::default();
             assert_eq!(send(&mut reassembly, 0, &bytes, &[]), Some((bytes.clone(), false)), "{length}");
             for lost in 0..shape.fragments() as u8 {
@@ -333,16 +317,14 @@ mod tests {
         let (first, second) = (contents(5_000), vec![9; 5_000]);
         let mut fragments = Vec::new();
         for (whole, bytes) in [(1, &first), (2, &second)] {
-            cut(whole, bytes, false, |fragment| {
-                fragments.push((fragment.index, whole, fragment.bytes.to_vec()))
-            });
+            cut(whole, bytes, |fragment| fragments.push((fragment.index, whole, fragment.bytes.to_vec())));
         }
         fragments.sort();
         let mut reassembly = Reassembly::default();
         let mut out = Vec::new();
         for (index, whole, bytes) in &fragments {
             let fragment = Fragment { whole: *whole, whole_bytes: 5_000, index: *index, bytes };
-            if let Reassembled::Whole { bytes, .. } = reassembly.add(at(1), SENDER, &fragment, false) {
+            if let Reassembled::Whole { bytes, .. } = reassembly.add(at(1), SENDER, &fragment) {
                 out.push(bytes);
             }
         }
@@ -355,9 +337,9 @@ mod tests {
         let mut reassembly = Reassembly::default();
         assert_eq!(send(&mut reassembly, 1, &old, &[2, 3]), None);
         let mut out = Vec::new();
-        cut(1, &new, false, |fragment| {
+        cut(1, &new, |fragment| {
             if let Reassembled::Whole { bytes, .. } =
-                reassembly.add(at(20), (SENDER.0, SENDER.1 + 1), &fragment, false)
+                reassembly.add(at(20), (SENDER.0, SENDER.1 + 1), &fragment)
             {
                 out.push(bytes);
             }
@@ -376,7 +358,7 @@ mod tests {
         assert!(40 < waiting, "{waiting}");
         assert_eq!(reassembly.take_given_up(), 200 - waiting);
         let fragment = Fragment { whole: 900, whole_bytes: 2_000, index: 0, bytes: &[0; 1_000] };
-        assert_eq!(reassembly.add(at(2_000), SENDER, &fragment, false), Reassembled::Kept);
+        assert_eq!(reassembly.add(at(2_000), SENDER, &fragment), Reassembled::Kept);
         assert_eq!((reassembly.take_given_up(), reassembly.wholes.len()), (waiting, 1));
     }
 
@@ -387,13 +369,14 @@ mod tests {
             (0, 0, 0),
             (10, 0, 10),
             (2_000, 0, 999),
+            (1_999, 1, 999),
             (2_000, 3, 1_000),
             (70_000, 0, 1_300),
             (u32::MAX, 255, 0),
         ] {
             let fragment = Fragment { whole: 1, whole_bytes, index, bytes: &vec![0; length] };
             assert_eq!(
-                reassembly.add(at(1), SENDER, &fragment, false),
+                reassembly.add(at(1), SENDER, &fragment),
                 Reassembled::Odd,
                 "{whole_bytes} {index} {length}"
             );
@@ -402,26 +385,11 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_fragments_leave_room_for_encryption() {
-        let (mut reassembly, bytes, mut wholes) = (Reassembly::default(), contents(WHOLE_BYTES_MAX), 0);
-        cut(1, &bytes, true, |fragment| {
-            assert!(
-                fragment.bytes.len() + fragment.padding_bytes(true) <= FRAGMENT_BYTES_MAX - ENCRYPTION_BYTES
-            );
-            let whole = Reassembled::Whole { bytes: bytes.clone(), recovered: true };
-            wholes +=
-                usize::from(fragment.index != 0 && reassembly.add(at(1), SENDER, &fragment, true) == whole);
-        });
-        assert_eq!(wholes, 1);
-    }
-
-    #[test]
     fn padded_fragments_have_one_length() {
         let (mut reassembly, bytes, mut results) = (Reassembly::default(), contents(2_998), Vec::new());
-        cut(1, &bytes, false, |fragment| {
-            let padded = [fragment.bytes, &vec![0; fragment.padding_bytes(false)]].concat();
-            assert_eq!(padded.len(), 1_000);
-            results.push(reassembly.add(at(1), SENDER, &Fragment { bytes: &padded, ..fragment }, false));
+        cut(1, &bytes, |fragment| {
+            assert_eq!(fragment.bytes.len(), 1_000);
+            results.push(reassembly.add(at(1), SENDER, &fragment));
         });
         assert_eq!(results[2], Reassembled::Whole { bytes, recovered: false });
     }

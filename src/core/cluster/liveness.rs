@@ -1,4 +1,4 @@
-//! Replay protection by challenge-response, for encrypted frames that are not addressed to this process's generation.
+//! Replay protection by challenge-response, for frames that are not addressed to this process's generation.
 //!
 //! Invariant: a sender counts as running only after it has echoed a nonce of this process. This module sends nothing.
 

@@ -150,9 +150,7 @@ impl Control {
         let is_heard = |peer: &Peer| Instant::ZERO < peer.heard_at();
         let outnumbered = || {
             others().filter(|it| {
-                it.peer.member_status().isolated
-                    && it.peer.is_after_0_7()
-                    && Instant::ZERO < it.peer.reachability.replied_at()
+                it.peer.member_status().isolated && Instant::ZERO < it.peer.reachability.replied_at()
             })
         };
         let guarding = &mut self.guarding;

@@ -15,8 +15,8 @@ use std::net::SocketAddr;
 use violet_base::config::{Config, Switch};
 use violet_base::events::Level;
 use violet_base::ids::{Generation, MemberId};
+use violet_base::peer::Envelope;
 use violet_base::peer::greeting::{Claim, Greeting, History, Holdings};
-use violet_base::peer::{Envelope, FrameVersions};
 use violet_base::sorted::VecMap;
 use violet_base::time::{Duration, Instant};
 
@@ -152,7 +152,6 @@ impl Control {
         let is_admitted = own == 0
             || theirs.cluster == 0
             || theirs.cluster == own
-            || envelope.newest.min(self.key.newest()) < FrameVersions::AFTER_0_7
             || self.membership.know_each_other(sender.address, start, theirs)
             || self.merging.has_agreed(now, theirs.cluster);
         if !is_admitted && self.holdings(now) != Holdings::Empty {

@@ -31,7 +31,7 @@ fn boot(seeds: Vec<SocketAddr>) -> Boot {
         now: BEGIN,
         pid: 1,
         seed: 1,
-        cluster_config: ClusterConfig::new([7; 32], config().shared()),
+        cluster_config: ClusterConfig::new([7; 32], config().shared(), 0),
         members: seeds,
         sites: BTreeMap::new(),
         log: None,

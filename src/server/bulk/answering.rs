@@ -24,7 +24,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use violet_base::ids::MemberId;
 use violet_base::metrics::Metric;
-use violet_base::peer::STREAMED_FRAMES;
 use violet_base::peer::bulk::{Conversation, FRAME_BYTES_MAX, Heard};
 use violet_base::time::{Duration, Instant};
 use violet_core::outbox::BulkAsk;
@@ -339,15 +338,6 @@ impl<P: BulkPlane> Answering<P> {
         }
         let request = inbound.pipe.talk().take_frame();
         inbound.check(&*self.plane, Some(&request))?;
-        // The connection has authenticated only the start of such a request, so it must never reach `BulkPlane::answer`.
-        if request.starts_with(&STREAMED_FRAMES.magic) {
-            if !self.plane.on_frame(from, request) {
-                return Err(End::Malformed);
-            }
-            inbound.step = Step::Answering;
-            inbound.pipe.deadline = tools.now() + tools.times.transfer;
-            return inbound.pipe.send(Vec::new());
-        }
         // Growing would copy a page several times.
         let mut response = Vec::with_capacity(FRAME_BYTES_MAX);
         let answer = AssertUnwindSafe(|| self.plane.answer(from, &request, &mut response));

@@ -158,14 +158,14 @@ impl Asking {
     }
 
     /// Connects to the members that wait for it, as far as there is room.
-    pub(super) fn open_waiting(&mut self, encrypts: bool, tools: &mut Tools) {
+    pub(super) fn open_waiting(&mut self, tools: &mut Tools) {
         while let Some(member) = self.in_line.front().copied() {
             if OUTBOUND_MAX <= self.tokens.len() && !self.close_an_idle_one(tools) {
                 return;
             }
             self.in_line.pop_front();
             let asked = self.members.get_mut(&member).expect("who is in line is asked something");
-            match connect(asked.to, member, encrypts, tools) {
+            match connect(asked.to, member, tools) {
                 Some(connection) => {
                     self.tokens.insert(connection.token, member);
                     asked.connection = Some(connection);
@@ -260,9 +260,8 @@ impl Asked {
     }
 }
 
-fn connect(to: SocketAddr, member: MemberId, encrypts: bool, tools: &mut Tools) -> Option<Outbound> {
-    let (token, pipe) =
-        Pipe::connect(to, member, if encrypts { Protection::Tls } else { Protection::Tags }, tools)?;
+fn connect(to: SocketAddr, member: MemberId, tools: &mut Tools) -> Option<Outbound> {
+    let (token, pipe) = Pipe::connect(to, member, Protection::Tls, tools)?;
     Some(Outbound { token, pipe, step: Step::Connecting, tickets: VecDeque::new(), has_heard: false })
 }
 

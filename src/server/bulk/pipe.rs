@@ -25,7 +25,7 @@ use violet_wire::stream::MAGIC;
 /// How a connection that this node opens is protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protection {
-    Tags,
+    /// It carries requests.
     Tls,
     /// It carries only frames, which protect themselves.
     Frames,
@@ -59,7 +59,7 @@ pub(crate) struct Pipe {
     /// The body of a frame, which follows `out`.
     body: Vec<u8>,
     written_bytes: usize,
-    /// The first bytes, which tell TLS, plaintext and client streams apart.
+    /// The first bytes, which tell TLS, frame streams and client streams apart.
     magic: Vec<u8>,
     carries_frames: bool,
     /// When the current step times out.
@@ -132,7 +132,6 @@ impl Pipe {
         let (stream, talk) = (TcpStream::from_std(socket.into()), Conversation::ask((identity.key)(), hello));
         let mut pipe = Self::open(stream, talk, token, tools.now() + tools.times.connect, tools)?;
         match protection {
-            Protection::Tags => {}
             Protection::Tls => {
                 pipe.talk.over_tls();
                 pipe.tls = Some(Box::new(Tls::connect(pipe.talk.key())));
@@ -247,7 +246,7 @@ impl Pipe {
             };
             tools.count(Metric::BulkBytesIn, bytes);
             let received = &tools.scratch[..if is_in_place { 0 } else { bytes }];
-            if is_unidentified && self.identify(received, tools)? {
+            if is_unidentified && self.identify(received)? {
                 continue;
             }
             return Ok(Some(self.talk.feed(if is_unidentified { &self.magic } else { received })?));
@@ -255,7 +254,7 @@ impl Pipe {
     }
 
     /// Takes the first bytes of a connection. Returns `false` if they are for the conversation.
-    fn identify(&mut self, mut bytes: &[u8], tools: &Tools) -> Result<bool, End> {
+    fn identify(&mut self, mut bytes: &[u8]) -> Result<bool, End> {
         self.magic.extend_from_slice(bytes);
         if self.magic == MAGIC {
             return Err(End::ClientStream);
@@ -264,7 +263,7 @@ impl Pipe {
             self.carries_frames |= self.magic == STREAM_MAGIC && self.talk.is_answerer();
             return Ok(true);
         }
-        if self.magic == BULK_MAGIC && tools.identity.requires_tls && !self.carries_frames {
+        if self.magic == BULK_MAGIC && !self.carries_frames {
             return Err(End::Plaintext);
         }
         if self.magic[0] != HANDSHAKE_RECORD || !self.talk.is_answerer() {

@@ -26,7 +26,7 @@ use violet_core::node::Node;
 
 /// What a connection may send or receive before the others get their turn.
 const TURN_BYTES: usize = 256 << 10;
-/// The connections and frames that may wait for this thread, and how long the bulk thread waits for room.
+/// The connections that may wait for this thread, and how long the bulk thread waits for room.
 const ARRIVALS_MAX: usize = 4;
 const ARRIVAL_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How often idle connections are checked for members that are gone.
@@ -34,17 +34,10 @@ const SWEEP_EVERY: Duration = Duration::from_secs(10);
 /// Keepalives hold NAT mappings open, and end the connections of a host that has vanished.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(30));
 
-/// What the bulk thread has received from a member.
-enum Arrival {
-    Connection(Box<Pipe>),
-    /// 0.7.0 sends frames as bulk requests to a member that it has not heard yet.
-    Frame(Vec<u8>),
-}
-
-/// The handle through which the bulk thread passes connections and frames to the stream thread.
+/// The handle through which the bulk thread passes connections to the stream thread.
 pub(crate) struct Streams {
     pub(crate) sender: StreamSender,
-    arrivals: flume::Sender<(MemberId, Arrival)>,
+    arrivals: flume::Sender<(MemberId, Box<Pipe>)>,
 }
 
 /// The stream thread's poll and receiving channel, until the thread starts.
@@ -53,7 +46,7 @@ pub(crate) struct Inputs {
     waker: Arc<Waker>,
     sender: StreamSender,
     poll: Poll,
-    arrivals: flume::Receiver<(MemberId, Arrival)>,
+    arrivals: flume::Receiver<(MemberId, Box<Pipe>)>,
 }
 
 impl Streams {
@@ -66,16 +59,8 @@ impl Streams {
     }
 
     pub(super) fn adopt(&self, from: MemberId, pipe: Pipe) {
-        self.hand_over(from, Arrival::Connection(Box::new(pipe)));
-    }
-
-    pub(super) fn pass_on(&self, from: MemberId, frame: Vec<u8>) {
-        self.hand_over(from, Arrival::Frame(frame));
-    }
-
-    fn hand_over(&self, from: MemberId, arrival: Arrival) {
         // What finds no room is lost, and its sender retries.
-        let _ = self.arrivals.send_timeout((from, arrival), ARRIVAL_WAIT_MAX);
+        let _ = self.arrivals.send_timeout((from, Box::new(pipe)), ARRIVAL_WAIT_MAX);
         self.sender.wake();
     }
 }
@@ -105,11 +90,8 @@ impl Inputs {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
                 Err(_) | Ok(()) => {}
             }
-            for (from, arrival) in self.arrivals.drain() {
-                match arrival {
-                    Arrival::Connection(pipe) => inbound.adopt(from, *pipe, &mut driver),
-                    Arrival::Frame(frame) => driver.handle(from, &frame),
-                }
+            for (from, pipe) in self.arrivals.drain() {
+                inbound.adopt(from, *pipe, &mut driver);
             }
             let ready: BTreeSet<_> =
                 events.iter().map(|event| event.token()).chain(driver.tools.ready.drain(..)).collect();

@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener as StdTcpListener;
 use std::sync::atomic::AtomicU64;
 use violet_base::metrics::Metrics;
-use violet_base::peer::STREAMED_FRAMES;
 use violet_base::peer::bulk::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX};
 
 const KEY: [u8; 32] = [1; 32];
@@ -39,17 +38,13 @@ struct Stand {
     /// Each of those responses advances the log's end by one.
     log_end: AtomicU64,
     durable: AtomicU64,
-    frames: Mutex<Vec<Vec<u8>>>,
-    encrypts: bool,
+    /// The frame streams that it has taken over, and closed.
+    frame_streams: AtomicU64,
     /// The causes of refusals.
     refused: Mutex<Vec<&'static str>>,
 }
 
 impl BulkPlane for Stand {
-    fn encrypts(&self) -> bool {
-        self.encrypts
-    }
-
     fn admit(&self, _: IpAddr, credential: Credential, request: Option<&[u8]>) -> Result<(), Refusal> {
         let is_permitted =
             credential == Credential::ClusterKey || request.is_none_or(|it| it.starts_with(b"size "));
@@ -64,9 +59,8 @@ impl BulkPlane for Stand {
         self.members.lock().contains(&id)
     }
 
-    fn on_frame(&self, _: MemberId, frame: Vec<u8>) -> bool {
-        self.frames.lock().push(frame);
-        true
+    fn on_frame_stream(&self, _: MemberId, _pipe: pipe::Pipe) {
+        self.frame_streams.fetch_add(1, Ordering::SeqCst);
     }
 
     fn answer(&self, from: MemberId, request: &[u8], response: &mut Vec<u8>) -> bool {
@@ -114,14 +108,10 @@ impl Host {
     }
 
     fn start_at(address: SocketAddr, key: [u8; 32], times: Times) -> Self {
-        Self::start_in_mode(address, key, times, false)
-    }
-
-    fn start_in_mode(address: SocketAddr, key: [u8; 32], times: Times, requires_tls: bool) -> Self {
         let acceptor = Acceptor::bind(address).expect("a free port");
         let address = acceptor.listener.local_addr().expect("bound");
         let me = MemberId::of(address);
-        let plane = Arc::new(Stand { encrypts: requires_tls, ..Stand::default() });
+        let plane = Arc::<Stand>::default();
         let metrics = Arc::<Metrics>::default();
         let controller = Poll::new().expect("a poll");
         let waker = Waker::new(controller.registry(), WAKER).expect("a waker");
@@ -134,10 +124,8 @@ impl Host {
                 listen: address,
                 generation: 1,
                 key: Box::new(move || {
-                    BulkKey::new(STREAMED_FRAMES.since, &key)
-                        .accepting_backups(&tls::backup_key().for_backups())
+                    BulkKey::new(1, &key).accepting_backups(&tls::backup_key().for_backups())
                 }),
-                requires_tls,
             },
             clock: Clock::start(),
             sheet: metrics.sheet(),
@@ -250,7 +238,8 @@ fn a_thousand_requests_of_all_sizes_each_way_are_answered() {
         wait_until("the last count", || host.total(Metric::BulkServed) == REQUESTS);
         assert_eq!(host.counts(), "bulk_accepted 1, bulk_served 500, bulk_asked 500");
     }
-    assert_eq!(a.total(Metric::BulkBytesIn), b.total(Metric::BulkBytesOut));
+    // The answering side also counts the four bytes by which it recognizes TLS.
+    assert_eq!(a.total(Metric::BulkBytesIn), b.total(Metric::BulkBytesOut) + 4);
     a.bulk.stop();
     b.bulk.stop();
 }
@@ -283,14 +272,6 @@ fn the_largest_frames_pass_and_larger_ones_fail() {
     assert_eq!(b.counts(), "bulk_accepted 1, bulk_too_large 1, bulk_served 3");
     assert_eq!(a.exchange(&b, b"again"), Some(b"niaga".to_vec()));
     assert_eq!(a.counts(), "bulk_asked 6, bulk_failed 2");
-}
-
-#[test]
-fn a_streamed_frame_is_passed_on_whole_and_never_answered_as_a_request() {
-    let (a, b) = pair();
-    let frame: Vec<u8> = STREAMED_FRAMES.magic.into_iter().chain((0..251).cycle().take(1 << 20)).collect();
-    assert_eq!(a.exchange(&b, &frame), Some(vec![]));
-    assert!(*b.plane.frames.lock() == [frame]);
 }
 
 #[test]
@@ -328,6 +309,7 @@ fn another_key_or_no_membership_opens_nothing() {
     let (a, b) = (Host::start(), Host::start_with([2; 32], PATIENT));
     a.meet(&b);
     assert_eq!(a.exchange(&b, b"x"), None);
+    wait_until("the count", || b.total(Metric::BulkForged) == 1);
     assert_eq!(b.counts(), "bulk_accepted 1, bulk_forged 1");
     let c = Host::start();
     c.plane.members.lock().insert(b.me);
@@ -470,7 +452,7 @@ fn a_server_listens_on_its_port_by_tcp_too() {
         now: clock.now(),
         pid: 1,
         seed: 1,
-        cluster_config: violet_base::peer::greeting::ClusterConfig::new(KEY, Vec::new()),
+        cluster_config: violet_base::peer::greeting::ClusterConfig::new(KEY, Vec::new(), 0),
         members: vec![],
         log: None,
         huge_pages: false,

@@ -2,8 +2,6 @@
 
 use crate::net::batch::Batch;
 use smallvec::SmallVec;
-use violet_base::peer::{Message, frames, is_encrypted, peek};
-use violet_core::requests::strict::message::Bundled;
 use violet_wire::Format;
 use violet_wire::access::Sealed;
 use violet_wire::cluster::ClusterTag;
@@ -83,21 +81,7 @@ fn weight(datagram: &[u8]) -> usize {
     if datagram.len() <= OPERATIONS_PER_DATAGRAM * OPERATION_BYTES_MIN {
         return 1;
     }
-    let operations = if crate::is_peer(datagram) {
-        let operations_of = |(_, message)| match message {
-            Message::Strict(body) => Bundled(body).count().max(1),
-            message => message.operations(),
-        };
-        frames(datagram)
-            .map(|frame| {
-                if is_encrypted(frame) {
-                    guess_operations(frame)
-                } else {
-                    peek(frame).map(operations_of).sum()
-                }
-            })
-            .sum()
-    } else if EncryptedRequest::claims(datagram) {
+    let operations = if crate::is_peer(datagram) || EncryptedRequest::claims(datagram) {
         guess_operations(datagram)
     } else {
         let datagram = Sealed::decode(datagram).map_or(datagram, |sealed| sealed.request);

@@ -135,7 +135,9 @@ fn describe(line: &mut String, (answered, message): (usize, Message<'_>)) -> std
             let requests: Vec<_> = SlotEntry::decode_all(entries).map(|it| request(it.datagram)).collect();
             write!(line, "forwards: {}", requests.join("; "))
         }
-        replies @ Message::Replies { .. } => write!(line, "{} replies", replies.operations()),
+        Message::Replies { entries, .. } => {
+            write!(line, "{} replies", SlotEntry::decode_all(entries).count())
+        }
         Message::Reads { token, entries } => {
             write!(line, "reads {token}: {:?}", ReadEntry::decode_all(entries).collect::<Vec<_>>())
         }

@@ -12,7 +12,7 @@ use violet_core::outbox::{Datagram, Lane};
 use violet_sim::Bugs;
 use violet_sim::world::host::READ_ONLY_KEY;
 
-const REQUIRED: &[(&str, &str)] = &[("peer-encryption", "require"), ("replicas", "1")];
+const ONE_COPY: &[(&str, &str)] = &[("replicas", "1")];
 const SECRET: &[u8] = b"planted secret";
 
 fn shows_secret(bytes: &[u8]) -> bool {
@@ -34,7 +34,7 @@ fn is_written(cluster: &mut Cluster, number: u128) -> bool {
 
 #[test]
 fn altered_reflected_and_replayed_frames_change_nothing() {
-    let mut cluster = Cluster::with_bugs(2, REQUIRED, Bugs::default());
+    let mut cluster = Cluster::with_bugs(2, ONE_COPY, Bugs::default());
     let (sender, receiver) = (cluster.0.hosts[0].address, cluster.0.hosts[1].address);
     let sent = forwarded_write(&mut cluster);
     let frame = &sent[0].1;
@@ -44,7 +44,7 @@ fn altered_reflected_and_replayed_frames_change_nothing() {
         assert_eq!(cluster.handle(1, sender, &altered), [], "byte {at}");
     }
     assert_eq!(cluster.handle(0, receiver, frame), []);
-    assert!((frame.len() - PEER_MAGIC.len()) as u64 <= cluster.count(1, Metric::PeerForged));
+    assert!((frame.len() - PEER_MAGIC.len()) as u64 == cluster.count(1, Metric::PeerForged));
     assert!(cluster.count(0, Metric::PeerForged) == 1 && !is_written(&mut cluster, 2));
     assert_eq!(status(&cluster.deliver(sender, sent.clone())), Some(Status::Success));
     assert_eq!((cluster.deliver(sender, sent), cluster.count(1, Metric::PeerReplayed)), (vec![], 1));
@@ -52,7 +52,7 @@ fn altered_reflected_and_replayed_frames_change_nothing() {
 
 /// A frame that was recorded before its receiver restarted arrives afterwards, ahead of all others.
 fn does_frame_outlive_restart(bugs: Bugs) -> bool {
-    let mut cluster = Cluster::with_bugs(2, REQUIRED, bugs);
+    let mut cluster = Cluster::with_bugs(2, ONE_COPY, bugs);
     let sent = forwarded_write(&mut cluster);
     cluster.0.hosts[0].pause();
     cluster.0.start(1);
@@ -70,7 +70,7 @@ fn a_frame_is_for_one_start_of_its_receiver() {
 
 /// Node 1 restarts while node 0 is gone, and gets a recording of node 0's frames on both lanes.
 fn does_recording_count_as_life(bugs: Bugs) -> bool {
-    let mut cluster = Cluster::with_bugs(2, REQUIRED, bugs);
+    let mut cluster = Cluster::with_bugs(2, ONE_COPY, bugs);
     let (write, id) = (forwarded_write(&mut cluster), {
         let view = cluster.0.hosts[0].process.as_ref().unwrap().node.view();
         view.member(view.me()).id
@@ -101,47 +101,18 @@ fn recorded_frames_are_no_sign_of_life() {
     assert!(does_recording_count_as_life(Bugs { frames_outlive_restarts: true, ..Bugs::default() }));
 }
 
-/// The adversary has an authentic plaintext frame from before the rollout.
-fn does_plaintext_execute(bugs: Bugs) -> bool {
-    let mut cluster = Cluster::with_bugs(2, &[("replicas", "1")], bugs);
-    cluster.0.hosts[1].configure("peer-encryption", "require").unwrap();
-    let sent = forwarded_write(&mut cluster);
-    cluster.0.hosts[0].pause();
-    cluster.0.start(1);
-    cluster.0.run_for(Duration::from_millis(1));
-    cluster.handle(1, cluster.0.hosts[0].address, &sent[0].1);
-    cluster.count(1, Metric::PeerPlaintext) == 0 || 0 < cluster.count(1, Metric::PeerUnencrypted)
-}
-
 #[test]
-fn required_encryption_refuses_plaintext_frames() {
-    assert!(!does_plaintext_execute(Bugs::default()));
-    assert!(does_plaintext_execute(Bugs { plaintext_frames_execute: true, ..Bugs::default() }));
-}
-
-#[test]
-fn members_in_every_compatible_mode_form_one_cluster() {
-    for modes in [["accept", "auto", "send"], ["auto", "send", "require"], ["auto", "auto", "require"]] {
-        let plans = modes.map(|mode| Cluster::plan(&[("peer-encryption", mode)], Bugs::default()));
-        let mut cluster = Cluster::with_plans(plans.to_vec(), modes.len());
-        let unencrypted =
-            |cluster: &Cluster| [0, 1, 2].map(|node| cluster.count(node, Metric::PeerUnencrypted));
-        let before = unencrypted(&cluster);
-        for (number, (front_end, coordinator)) in (1..).zip([(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)])
-        {
-            let write =
-                (cluster.0.hosts[front_end].address, put(number, cluster.key_coordinated_by(coordinator)));
-            assert_eq!(status(&cluster.deliver(CLIENT, vec![write])), Some(Status::Success), "{modes:?}");
-        }
-        cluster.0.run_for(Duration::from_secs(5));
-        assert_eq!(unencrypted(&cluster) == before, modes[0] != "accept", "{modes:?}");
-    }
+fn a_frame_that_is_labelled_as_plaintext_is_refused_and_counted() {
+    let mut cluster = Cluster::with_bugs(2, ONE_COPY, Bugs::default());
+    let (_, mut frame) = forwarded_write(&mut cluster).remove(0);
+    frame[PEER_MAGIC.len()] &= 0x7f;
+    assert_eq!(cluster.handle(1, cluster.0.hosts[0].address, &frame), []);
+    assert!(cluster.count(1, Metric::PeerPlaintext) == 1 && !is_written(&mut cluster, 2));
 }
 
 /// Whether the client's datagrams show a key or value, in a mode of the cluster.
 fn is_secret_visible(mode: &[(&str, &str)], bugs: Bugs) -> bool {
-    let keys =
-        [("client-key-file", "simulated"), ("client-encryption", "accept"), ("peer-encryption", "require")];
+    let keys = [("client-key-file", "simulated"), ("client-encryption", "accept")];
     let mut run = Run::new(1, &[&keys, mode].concat(), bugs);
     for (number, copies) in [1, 1, 1, 1, 500].into_iter().enumerate() {
         let (key, value) = ([SECRET, &[b'0' + number as u8]].concat(), SECRET.repeat(copies));

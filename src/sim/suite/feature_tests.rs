@@ -37,7 +37,6 @@ fn every_two_features_meet_unless_they_exclude_each_other() {
     let exclusive = [
         "available strict backups",
         "no-data buffered sync",
-        "encrypted encryption-required",
         "single batch memcached",
         "single session memcached",
         "strict backups no-data",
@@ -49,7 +48,7 @@ fn every_two_features_meet_unless_they_exclude_each_other() {
     ];
     let runs: Vec<_> = drawn("", FaultProfile::Crashes).map(|features| features.names()).collect();
     let names: BTreeSet<&str> = runs.iter().flatten().copied().collect();
-    assert_eq!(names.len(), 19, "{names:?}");
+    assert_eq!(names.len(), 17, "{names:?}");
     for (a, b) in names.iter().flat_map(|a| names.iter().filter(move |b| a < *b).map(move |b| (a, b))) {
         let have_met = runs.iter().any(|run| run.contains(a) && run.contains(b));
         assert_ne!(have_met, exclusive.iter().any(|it| it.contains(a) && it.contains(b)), "{a} and {b}");

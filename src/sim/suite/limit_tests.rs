@@ -57,8 +57,8 @@ impl Cluster {
     }
 
     pub(super) fn plan(settings: &[(&str, &str)], bugs: Bugs) -> Plan {
-        // Most of these tests read the frames that they capture, and run no disk thread.
-        let defaults = [("partitions-log2", "6"), ("peer-encryption", "accept"), ("durability", "buffered")];
+        // Most of these tests run no disk thread.
+        let defaults = [("partitions-log2", "6"), ("durability", "buffered")];
         let settings = [settings, &defaults].concat();
         let flag =
             |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
@@ -127,6 +127,13 @@ impl Cluster {
         replies
     }
 
+    /// The messages in captured frames. Their plaintext is leaked, so that they borrow from nothing.
+    pub(super) fn messages(&self, sent: &[(SocketAddr, Vec<u8>)]) -> Vec<Message<'static>> {
+        let node = self.node(0);
+        let revealed = sent.iter().map(|(to, bytes)| &*node.reveal(*to, bytes).into_owned().leak());
+        revealed.flat_map(peek).map(|(_, message)| message).collect()
+    }
+
     fn ask(&mut self, node: usize, datagram: Vec<u8>) -> Sent {
         self.deliver(CLIENT, vec![(self.0.hosts[node].address, datagram)])
     }
@@ -179,14 +186,6 @@ pub(super) fn status(sent: &Sent) -> Option<Status> {
     Some(wire::decode_response(Format::Protobuf, Operation::IsAlive.command(), bytes).unwrap().status)
 }
 
-fn messages(sent: &Sent) -> Vec<Message<'_>> {
-    sent.iter()
-        .filter(|(to, _)| *to != CLIENT)
-        .flat_map(|(_, bytes)| peek(bytes))
-        .map(|(_, message)| message)
-        .collect()
-}
-
 #[test]
 fn excess_batches_are_shed() {
     let mut cluster = Cluster::new(2, &[]);
@@ -221,7 +220,8 @@ fn a_request_is_dropped_after_eight_forwards() {
     let client = ClientAddress { address: CLIENT, needs_proxy: false, asked: OwnAddress::default() };
     let forward =
         |hops| Message::Forward { client, front_end, waited_ms: 0, hops, fast_path: None, datagram };
-    assert_eq!(messages(&cluster.handle_message(&forward(7))), [forward(8)]);
+    let sent = cluster.handle_message(&forward(7));
+    assert_eq!(cluster.messages(&sent), [forward(8)]);
     for hops in [8, u8::MAX] {
         assert_eq!(cluster.handle_message(&forward(hops)), []);
     }
@@ -251,7 +251,7 @@ fn more_replicas_than_a_chain_takes_are_written_directly() {
         let key = cluster.key_coordinated_by(0);
         let sent = cluster.handle(0, CLIENT, &put(0, key));
         let writes =
-            messages(&sent).iter().filter(|message| matches!(message, Message::Write { .. })).count();
+            cluster.messages(&sent).iter().filter(|message| matches!(message, Message::Write { .. })).count();
         assert_eq!(writes, direct_writes);
         assert_eq!(status(&cluster.deliver(cluster.0.hosts[0].address, sent)), Some(Status::Success));
         assert!(cluster.0.hosts.iter().all(|host| host.record(&key).is_some()));
@@ -264,8 +264,8 @@ fn a_write_that_keeps_racing_with_wipeouts_is_acknowledged() {
     let key = cluster.key_coordinated_by(0);
     let (mut sent, mut floor) = (cluster.handle(0, CLIENT, &put(0, key)), 0);
     for _ in 0..=4 {
-        let [Message::Write { token, write, .. }] = messages(&sent)[..] else {
-            panic!("{:?}", messages(&sent))
+        let [Message::Write { token, write, .. }] = cluster.messages(&sent)[..] else {
+            panic!("{:?}", cluster.messages(&sent))
         };
         assert!(floor < write.version.time && status(&sent).is_none());
         floor = write.version.time + 1_000;

@@ -4,7 +4,7 @@ use super::limit_tests::{CLIENT, Cluster, put, status};
 use super::strict_tests::options;
 use violet_base::config::Consistency::{Available, Strict};
 use violet_base::metrics::{Metric, Metrics};
-use violet_base::peer::{JOINED_BYTES_MAX, Message, peek};
+use violet_base::peer::{JOINED_BYTES_MAX, Message};
 use violet_base::time::Duration;
 use violet_client::Status;
 use violet_core::outbox::Outbox;
@@ -75,15 +75,13 @@ fn other_faults_are_not_taken_for_a_cut() {
 
 #[test]
 fn wrapped_fragments_fit_a_packet_on_both_hops() {
-    for encryption in ["accept", "require"] {
-        let played = play(&format!(
-            "nodes 3 peer-encryption={encryption}\npartition n0|n1\nrun 6s\ndrop-above {JOINED_BYTES_MAX} n0 n1 n2>n0 n1 n2\n\
-             puts 16*9000=a via n0\nputs 16*1100=b via n1\nhints\ncopies 16"
-        ))
-        .unwrap();
-        assert_eq!(played.matches("  16 of 16\n").count(), 2, "{played}");
-        assert!(played.ends_with("  none\ncopies 16\n  16 keys on 3 nodes\n"), "{played}");
-    }
+    let played = play(&format!(
+        "nodes 3\npartition n0|n1\nrun 6s\ndrop-above {JOINED_BYTES_MAX} n0 n1 n2>n0 n1 n2\n\
+         puts 16*9000=a via n0\nputs 16*1100=b via n1\nhints\ncopies 16"
+    ))
+    .unwrap();
+    assert_eq!(played.matches("  16 of 16\n").count(), 2, "{played}");
+    assert!(played.ends_with("  none\ncopies 16\n  16 keys on 3 nodes\n"), "{played}");
 }
 
 /// How many sets of a large value succeed, and how many gets through the same node then return it.
@@ -106,8 +104,7 @@ fn values_that_need_tcp_pass_a_cut_link_and_a_bridge() {
 
 #[test]
 fn a_relayed_frame_cannot_be_replayed_or_relayed_again() {
-    let mut cluster =
-        Cluster::with_bugs(3, &[("replicas", "1"), ("peer-encryption", "accept")], Bugs::default());
+    let mut cluster = Cluster::with_bugs(3, &[("replicas", "1")], Bugs::default());
     cluster.0.partition(&[0], &[1], true);
     cluster.0.run_for(Duration::from_secs(6));
     let [origin, end, relay] = [0, 1, 2].map(|node| cluster.0.hosts[node].address);
@@ -117,7 +114,9 @@ fn a_relayed_frame_cannot_be_replayed_or_relayed_again() {
     let [second_hop] = &cluster.handle(2, origin, &first_hop.1)[..] else { panic!() };
     assert_eq!((first_hop.0, second_hop.0), (relay, end));
     assert_eq!(status(&cluster.handle(1, relay, &second_hop.1)), Some(Status::Success));
-    let Some((_, Message::Relayed { frame, .. })) = peek(&second_hop.1).next() else { panic!() };
+    let [Message::Relayed { frame, .. }] = cluster.messages(std::slice::from_ref(second_hop))[..] else {
+        panic!()
+    };
     for (node, from, replayed) in
         [(2, origin, &first_hop.1[..]), (1, relay, &second_hop.1), (1, origin, frame)]
     {

@@ -11,7 +11,7 @@ use violet_base::ids::{Form, MemberId};
 use violet_base::metrics::Metric;
 use violet_base::peer::fragments::{Reassembled, Reassembly};
 use violet_base::peer::message::batched::SlotEntry;
-use violet_base::peer::{GroupEntry, Message, PEER_MAGIC, is_encrypted, peek, peek_body};
+use violet_base::peer::{GroupEntry, Message, PEER_MAGIC, peek, peek_body};
 use violet_core::outbox::Lane;
 use violet_core::requests::strict::message::Body;
 
@@ -30,8 +30,7 @@ pub(super) fn inspect(sender: &Process, hosts: &[Host], history: &mut History) {
                 note_sent(history, hosts, to, &message);
                 continue;
             };
-            if let Reassembled::Whole { bytes, .. } =
-                reassembly.add(BEGIN, (MemberId::of(to), 0), &fragment, is_encrypted(bytes))
+            if let Reassembled::Whole { bytes, .. } = reassembly.add(BEGIN, (MemberId::of(to), 0), &fragment)
             {
                 peek_body(&bytes).for_each(|(_, message)| note_sent(history, hosts, to, &message));
             }

@@ -5,7 +5,6 @@ use super::cli::dump_line::from_hex;
 use super::{VERSION, encoded, flip_bit, gossip, tagged};
 use std::sync::LazyLock;
 use violet::cluster::link::{INBOX_BYTES_MAX, Inbox};
-use violet::config::PeerEncryption;
 use violet::ids::MemberId;
 use violet::peer::fragments::{self, FRAGMENT_BYTES_MAX, Fragment, Reassembled, Reassembly, WRAPPED_BIT};
 use violet::peer::greeting::{ClusterConfig, Greeting};
@@ -23,7 +22,7 @@ use violet_client::wire::DATAGRAM_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 const DATAGRAM: u8 = 0;
-/// Envelope fields and a body, which the target seals with a valid MAC.
+/// Envelope fields and a body, which the target encrypts.
 const FRAME: u8 = 1;
 /// A greeting whose length and checksum the target corrects.
 const GREETING: u8 = 2;
@@ -34,17 +33,17 @@ const GOSSIP: u8 = 5;
 /// Fragments per input. A few input bytes stand for a whole fragment, so more would only slow the fuzzer.
 const FRAGMENTS_MAX: usize = 128;
 const ME: MemberId = MemberId(9);
-static CLUSTER_CONFIG: LazyLock<ClusterConfig> = LazyLock::new(|| {
-    ClusterConfig::new([1; 32], vec![("replicas", "3".into())]).encrypting(PeerEncryption::Auto, 1)
-});
+static CLUSTER_CONFIG: LazyLock<ClusterConfig> =
+    LazyLock::new(|| ClusterConfig::new([1; 32], vec![("replicas", "3".into())], 1));
 static KEY: LazyLock<FrameKey> = LazyLock::new(|| FrameKey::peer(&CLUSTER_CONFIG));
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=250).cycle().take(1 << 16).collect());
 
 /// Every message type. The encoder's unit tests generate these files.
-const RECORDED: [&str; 4] = [
+const RECORDED: [&str; 5] = [
     include_str!("../../../src/base/peer/message/recorded/frames-1.txt"),
     include_str!("../../../src/base/peer/message/recorded/frames-2.txt"),
     include_str!("../../../src/base/peer/message/recorded/frames-3.txt"),
+    include_str!("../../../src/base/peer/message/recorded/frames-8.txt"),
     include_str!("../../../src/base/peer/message/recorded/frames-11.txt"),
 ];
 
@@ -63,16 +62,7 @@ pub fn check(input: &[u8]) -> Option<()> {
 }
 
 fn check_datagram(datagram: &[u8]) -> Option<()> {
-    assert_eq!(peer::frames(datagram).collect::<Vec<_>>().concat(), datagram);
-    peer::frames(datagram).try_for_each(|frame| {
-        if peer::is_encrypted(frame) {
-            return check_body(KEY.decrypt(ME, frame, &mut Vec::new())?.body);
-        }
-        let claimed = peer::claimed_start(frame);
-        let (envelope, body) = KEY.open(ME, frame)?;
-        assert_eq!(envelope.generation, claimed);
-        check_body(body)
-    })
+    check_body(KEY.decrypt(ME, datagram, &mut Vec::new())?.body)
 }
 
 fn check_frame(mut fields: Reader<'_>) -> Option<()> {
@@ -86,11 +76,7 @@ fn check_frame(mut fields: Reader<'_>) -> Option<()> {
     };
     let body = fields.rest();
     // A longer body can only arrive in fragments.
-    if peer::ENVELOPE_BYTES + body.len() <= DATAGRAM_BYTES_MAX {
-        let mut frame = seal(&envelope, body);
-        assert_eq!(KEY.open(ME, &frame), Some((envelope, body)));
-        flip_bit(&mut frame);
-        assert_eq!(KEY.open(ME, &frame), None);
+    if peer::HEADER_BYTES + body.len() <= DATAGRAM_BYTES_MAX {
         let (mut frame, mut buffer) = (encrypt(&envelope, body), Vec::new());
         assert_eq!(
             KEY.decrypt(ME, &frame, &mut buffer).map(|it| (it.envelope, it.body)),
@@ -100,10 +86,6 @@ fn check_frame(mut fields: Reader<'_>) -> Option<()> {
         assert_eq!(KEY.decrypt(ME, &frame, &mut buffer), None);
     }
     check_body(body)
-}
-
-fn seal(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
-    encoded(|out| KEY.seal(ME, envelope, out, |out| out.extend(body)))
 }
 
 fn encrypt(envelope: &Envelope, body: &[u8]) -> Vec<u8> {
@@ -196,12 +178,7 @@ fn check_greeting(datagram: &[u8]) -> Option<()> {
         .expect("a sealed greeting opens");
     // `seal` takes these fields from the sender's own configuration.
     assert_eq!(
-        Greeting {
-            frame_versions: again.frame_versions,
-            settings: again.settings.clone(),
-            requires_encryption: false,
-            ..greeting
-        },
+        Greeting { frame_versions: again.frame_versions, settings: again.settings.clone(), ..greeting },
         again
     );
     Some(())
@@ -223,8 +200,7 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
         now = now + Duration::from_millis(delay_ms.into());
         let whole = u64::from(id) | if 128 <= id { WRAPPED_BIT } else { 0 };
         let fragment = Fragment { whole, whole_bytes, index, bytes: &FILLER[..length.into()] };
-        if let Reassembled::Whole { bytes, .. } =
-            reassembly.add(now, (MemberId(sender.into()), 1), &fragment, sender % 2 == 0)
+        if let Reassembled::Whole { bytes, .. } = reassembly.add(now, (MemberId(sender.into()), 1), &fragment)
         {
             assert_eq!(bytes.len(), whole_bytes as usize);
             completed = Some(());
@@ -248,9 +224,9 @@ fn check_fragment_headers(mut headers: Reader<'_>) -> Option<()> {
 /// Lost, duplicated and reordered fragments yield the original frame, at most once.
 fn check_fragment_order(length: u16, order: &[u8]) -> Option<()> {
     let frame = &FILLER[..usize::from(length).max(FRAGMENT_BYTES_MAX + 1)];
-    let (mut fragments, is_encrypted) = (Vec::new(), length % 2 == 1);
+    let mut fragments = Vec::new();
     let id = if length % 4 < 2 { 1 } else { WRAPPED_BIT };
-    fragments::cut(id, frame, is_encrypted, |fragment| {
+    fragments::cut(id, frame, |fragment| {
         fragments.push(encoded(|out| Message::Fragment(fragment).encode(out)))
     });
     let (mut reassembly, mut completed) = (Reassembly::default(), None);
@@ -260,9 +236,7 @@ fn check_fragment_order(length: u16, order: &[u8]) -> Option<()> {
         let Some(Message::Fragment(fragment)) = Message::decode(&fragments[index]) else {
             panic!("not a fragment")
         };
-        if let Reassembled::Whole { bytes, .. } =
-            reassembly.add(Instant::ZERO, (ME, 1), &fragment, is_encrypted)
-        {
+        if let Reassembled::Whole { bytes, .. } = reassembly.add(Instant::ZERO, (ME, 1), &fragment) {
             assert!(bytes == frame && completed.replace(()).is_none());
         }
     }
@@ -283,16 +257,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
             let mut bundle = vec![peer::bundle::MARK];
             (0..2).for_each(|_| peer::bundle::push(&mut bundle, &body));
             seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &bundle].concat());
-            seeds.push(tagged(DATAGRAM, &seal(&envelope, &body).repeat(2)));
-            seeds.push(tagged(DATAGRAM, &encrypt(&envelope, &body).repeat(2)));
+            seeds.push(tagged(DATAGRAM, &encrypt(&envelope, &body)));
         }
     }
-    let ping = [0, 15];
-    for frame in [seal(&envelope, &ping), encrypt(&envelope, &ping)] {
-        let mut body = encoded(|out| push_answered(out, [].into_iter()));
-        Message::Relayed { from: MemberId(1), is_search: false, frame: &frame }.encode(&mut body);
-        seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());
-    }
+    let (ping, mut body) = (encrypt(&envelope, &[0, 15]), encoded(|out| push_answered(out, [].into_iter())));
+    Message::Relayed { from: MemberId(1), is_search: false, frame: &ping }.encode(&mut body);
+    seeds.push([&[FRAME][..], &[1; 5 * 8 + 1], &body].concat());
     for notice in scan_notices() {
         let mut body = encoded(|out| push_answered(out, [].into_iter()));
         Message::Notice(&notice.encode()).encode(&mut body);
@@ -313,7 +283,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for length in [3_000, u16::MAX] {
         let (mut headers, mut order) =
             (vec![FRAGMENT_HEADERS], tagged(FRAGMENT_ORDER, &length.to_le_bytes()));
-        fragments::cut(1, &FILLER[..length.into()], false, |fragment| {
+        fragments::cut(1, &FILLER[..length.into()], |fragment| {
             headers.extend([0, 1, 1, fragment.index]);
             headers.extend(fragment.whole_bytes.to_le_bytes());
             headers.extend((fragment.bytes.len() as u16).to_le_bytes());

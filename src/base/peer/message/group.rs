@@ -24,8 +24,7 @@ pub struct GroupEntry<'a> {
     pub replaces: bool,
     /// The request's client session.
     pub session: Option<SessionId>,
-    /// The fallback replica that must also keep the write as a hint, if any. Since
-    /// [`GROUPED_HINTS_SINCE`](crate::peer::GROUPED_HINTS_SINCE).
+    /// The fallback replica that must also keep the write as a hint, if any.
     pub fallback: Option<Fallback>,
     /// What to store.
     pub write: Write<'a>,

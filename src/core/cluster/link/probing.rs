@@ -28,7 +28,7 @@ impl Link {
     }
 
     /// Passes the echo of a probe to the send window. The caller has already recorded its RTT.
-    pub fn on_echo(&self, now: Instant, peer: &Peer, stamp: Instant, received: Option<u32>) {
+    pub fn on_echo(&self, now: Instant, peer: &Peer, stamp: Instant, received: u32) {
         peer.flow.window.on_echo(now, stamp, received, &peer.flow.rtt);
     }
 

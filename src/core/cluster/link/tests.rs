@@ -106,7 +106,7 @@ fn only_loss_with_a_standing_queue_limits_the_window() {
         for round in 0..2 {
             window.on_sent(1_000_000);
             window.on_probe(at(200 * round), 1_000 * round);
-            window.on_echo(at(200 * round + 150), at(200 * round), Some(arrived * round as u32), &rtt);
+            window.on_echo(at(200 * round + 150), at(200 * round), arrived * round as u32, &rtt);
         }
         assert_eq!(window.unacknowledged(), 0);
         window.limit()

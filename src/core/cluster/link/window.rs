@@ -121,8 +121,8 @@ impl Window {
         probes.unanswered.push_front(probes.last);
     }
 
-    /// Takes the echo of the probe that was sent at `stamp`. 0.7.0 reports no `received` frames to a member that it has not heard.
-    pub(super) fn on_echo(&self, now: Instant, stamp: Instant, received: Option<u32>, rtt: &Rtt) {
+    /// Takes the echo of the probe that was sent at `stamp`.
+    pub(super) fn on_echo(&self, now: Instant, stamp: Instant, received: u32, rtt: &Rtt) {
         let probes = &mut *self.probes.lock();
         let Some(place) = probes.unanswered.iter().position(|marker| marker.at == stamp) else { return };
         let marker = probes.unanswered[place];
@@ -130,7 +130,6 @@ impl Window {
         if !self.is_policed() {
             self.acknowledged.fetch_max(marker.bytes, Relaxed);
         }
-        let Some(received) = received else { return };
         if let Some((first, before, began)) = probes.round.filter(|(first, ..)| probes.busy_since <= first.at)
         {
             let (frames, took) =

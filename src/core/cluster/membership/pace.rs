@@ -8,13 +8,13 @@ use super::cluster_id::ClusterTag;
 use foca::PeriodicParams;
 use std::num::{NonZeroU8, NonZeroUsize};
 use violet_base::config::GossipPreset;
-use violet_base::peer::{ENVELOPE_BYTES, JOINED_BYTES_MAX};
+use violet_base::peer::HEADER_BYTES;
 use violet_base::time::Duration;
 
-/// The largest gossip datagram, small enough to avoid IP fragmentation.
-pub(super) const DATAGRAM_BYTES_MAX: usize = JOINED_BYTES_MAX;
+/// The largest gossip datagram, which is 1,280 bytes with IPv4 and UDP headers. All members must have the same limit.
+pub(super) const DATAGRAM_BYTES_MAX: usize = 1_252;
 /// The largest gossip payload, including its kind byte.
-pub(super) const PACKET_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - ENVELOPE_BYTES - ClusterTag::BYTES;
+pub(super) const PACKET_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES - ClusterTag::BYTES;
 /// Largest packet that foca makes.
 const FOCA_BYTES_MAX: usize = PACKET_BYTES_MAX - 1;
 

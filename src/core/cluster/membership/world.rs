@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use violet_base::config::GossipPreset;
 use violet_base::ids::MemberId;
 use violet_base::ids::Site;
-use violet_base::peer::ENVELOPE_BYTES;
+use violet_base::peer::HEADER_BYTES;
 use violet_base::sorted::VecMap;
 use violet_base::time::{Duration, Instant};
 
@@ -399,7 +399,7 @@ impl World {
 
     fn send(&mut self, from: usize, sends: Vec<(SocketAddr, Vec<u8>)>) {
         for (to, bytes) in sends {
-            let datagram_bytes = bytes.len() + ENVELOPE_BYTES;
+            let datagram_bytes = bytes.len() + HEADER_BYTES;
             self.hosts[from].packets_sent += 1;
             self.hosts[from].bytes_sent += datagram_bytes as u64;
             self.bytes_max = self.bytes_max.max(datagram_bytes);

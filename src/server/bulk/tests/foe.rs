@@ -1,14 +1,17 @@
 //! The other end of a connection, by hand: says what a test wants, right or wrong.
 
 use super::{Host, KEY, PATIENCE};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, IoSlice, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use violet_base::ids::MemberId;
 use violet_base::peer::bulk::{BulkKey, Conversation, Heard, Hello};
+use violet_base::peer::stream::STREAM_MAGIC;
+use violet_client::members::tls::Tls;
 
 /// One end.
 pub(super) struct Foe {
     stream: TcpStream,
+    tls: Option<Tls>,
     pub(super) talk: Conversation,
     /// Everything that it has sent.
     pub(super) sent: Vec<u8>,
@@ -17,6 +20,17 @@ pub(super) struct Foe {
 impl Foe {
     /// Connects as a member of this name, and says nothing yet.
     pub(super) fn connect(to: &Host, name: MemberId) -> Self {
+        Self::connect_without_tls(to, name).over(Tls::connect)
+    }
+
+    /// Begins a frame stream as a member of this name.
+    pub(super) fn connect_stream(to: &Host, name: MemberId) -> Self {
+        let mut foe = Self::connect_without_tls(to, name);
+        foe.send(&STREAM_MAGIC);
+        foe
+    }
+
+    pub(super) fn connect_without_tls(to: &Host, name: MemberId) -> Self {
         let hello =
             Hello { newest: 1, key: [0; 4], sender: name, receiver: to.me, generation: 1, nonce: [9; 16] };
         let stream = TcpStream::connect(to.address).expect("it listens");
@@ -34,7 +48,7 @@ impl Foe {
     pub(super) fn accept(listener: &TcpListener) -> Self {
         let (stream, _) = listener.accept().expect("someone connects");
         let me = MemberId::of(listener.local_addr().expect("bound"));
-        Self::new(stream, Conversation::answer(BulkKey::new(1, &KEY), me, 1, [8; 16]))
+        Self::new(stream, Conversation::answer(BulkKey::new(1, &KEY), me, 1, [8; 16])).over(Tls::accept)
     }
 
     /// Waits for a connection, and for its first request.
@@ -51,13 +65,31 @@ impl Foe {
         stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
         stream.set_write_timeout(Some(PATIENCE)).expect("a time-out");
         stream.set_nodelay(true).expect("no delay");
-        Self { stream, talk, sent: Vec::new() }
+        Self { stream, tls: None, talk, sent: Vec::new() }
+    }
+
+    fn over(mut self, tls: impl FnOnce(&BulkKey) -> Tls) -> Self {
+        self.talk.over_tls();
+        Self { tls: Some(tls(self.talk.key())), ..self }
     }
 
     /// Sends these bytes; returns whether the other side still takes any.
-    pub(super) fn send(&mut self, bytes: &[u8]) -> bool {
+    pub(super) fn send(&mut self, mut bytes: &[u8]) -> bool {
         self.sent.extend_from_slice(bytes);
-        self.stream.write_all(bytes).is_ok()
+        let Some(tls) = &mut self.tls else { return self.stream.write_all(bytes).is_ok() };
+        while !bytes.is_empty() {
+            let Ok(taken) = tls.write(&mut self.stream, &[IoSlice::new(bytes)]) else { return false };
+            bytes = &bytes[taken..];
+        }
+        tls.flush(&mut self.stream).is_ok()
+    }
+
+    /// Sends these bytes in a TLS record whose byte `at` is changed in transit.
+    pub(super) fn send_altered(&mut self, bytes: &[u8], at: usize) {
+        let (tls, mut record) = (self.tls.as_mut().expect("it has TLS"), Vec::new());
+        tls.write(&mut record, &[IoSlice::new(bytes)]).expect("a vector takes everything");
+        record[at] ^= 1;
+        self.stream.write_all(&record).expect("the other side listens");
     }
 
     pub(super) fn hello(&mut self) {
@@ -132,7 +164,11 @@ impl Foe {
 
     /// Zero bytes mean the end, however it came.
     fn read(&mut self, buffer: &mut [u8]) -> usize {
-        match self.stream.read(buffer) {
+        let read = match &mut self.tls {
+            Some(tls) => tls.read(&mut self.stream, buffer),
+            None => self.stream.read(buffer),
+        };
+        match read {
             Ok(bytes) => bytes,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 panic!("waited in vain for the other side")

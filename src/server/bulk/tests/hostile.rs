@@ -13,10 +13,9 @@ fn host_that_knows_the_stranger(times: Times) -> Host {
     host
 }
 
-/// Runs a whole session with `change` made to everything that the asker sends; returns whether the
-/// request was answered.
-fn is_answered(host: &Host, mut change: impl FnMut(usize, &mut Vec<u8>)) -> bool {
-    let mut foe = Foe::connect(host, STRANGER);
+/// Runs a whole session with `change` made to everything that the asker sends; returns whether anything but the hello
+/// came back.
+fn is_answered(mut foe: Foe, request: Option<&[u8]>, mut change: impl FnMut(usize, &mut Vec<u8>)) -> bool {
     let mut hello = foe.talk.hello().to_vec();
     change(0, &mut hello);
     let is_whole = hello.len() == HELLO_BYTES;
@@ -24,7 +23,7 @@ fn is_answered(host: &Host, mut change: impl FnMut(usize, &mut Vec<u8>)) -> bool
     if is_whole && foe.hear() == Some(Heard::Hello) {
         let mut rest = Vec::new();
         foe.talk.greet(&mut rest);
-        rest.extend(foe.frame(b"request"));
+        rest.extend(request.into_iter().flat_map(|request| foe.frame(request)));
         change(HELLO_BYTES, &mut rest);
         foe.send(&rest);
     }
@@ -35,19 +34,20 @@ fn is_answered(host: &Host, mut change: impl FnMut(usize, &mut Vec<u8>)) -> bool
 const SESSION_BYTES: usize = HELLO_BYTES + 2 * FRAME_HEAD_BYTES + b"request".len();
 
 #[test]
-fn no_changed_bit_is_answered() {
+fn no_changed_bit_opens_a_frame_stream() {
+    const HANDSHAKE_BYTES: usize = HELLO_BYTES + FRAME_HEAD_BYTES;
     let host = host_that_knows_the_stranger(PATIENT);
-    assert!(is_answered(&host, |_, _| {}));
-    for bit in 0..SESSION_BYTES * 8 {
+    is_answered(Foe::connect_stream(&host, STRANGER), None, |_, _| {});
+    for bit in 0..HANDSHAKE_BYTES * 8 {
         let flip = |from: usize, bytes: &mut Vec<u8>| {
             if let Some(byte) = (bit / 8).checked_sub(from).and_then(|index| bytes.get_mut(index)) {
                 *byte ^= 1 << (bit % 8);
             }
         };
-        assert!(!is_answered(&host, flip), "bit {bit}");
+        assert!(!is_answered(Foe::connect_stream(&host, STRANGER), None, flip), "bit {bit}");
+        assert_eq!(host.plane.frame_streams.load(Ordering::SeqCst), 1, "bit {bit}");
     }
-    assert_eq!(host.total(Metric::BulkServed), 1);
-    assert_eq!(host.total(Metric::BulkAccepted), 1 + SESSION_BYTES as u64 * 8);
+    assert_eq!(host.total(Metric::BulkAccepted), 1 + HANDSHAKE_BYTES as u64 * 8);
 }
 
 #[test]
@@ -55,10 +55,11 @@ fn no_cut_session_is_answered() {
     let host = host_that_knows_the_stranger(PATIENT);
     for cut in 0..SESSION_BYTES {
         let cut_off = |from: usize, bytes: &mut Vec<u8>| bytes.truncate(cut.saturating_sub(from));
-        assert!(!is_answered(&host, cut_off), "{cut} bytes");
+        assert!(!is_answered(Foe::connect(&host, STRANGER), Some(b"request"), cut_off), "{cut} bytes");
     }
     // Breaking off is not yet a crime.
     assert_eq!(host.counts(), format!("bulk_accepted {SESSION_BYTES}"));
+    assert!(is_answered(Foe::connect(&host, STRANGER), Some(b"request"), |_, _| {}));
 }
 
 /// Sends so many bytes of a session, and waits for the end.
@@ -137,21 +138,18 @@ fn a_length_bomb_is_refused_by_its_length() {
 }
 
 #[test]
-fn a_recorded_session_is_refused_everywhere() {
+fn a_recorded_frame_stream_is_refused_everywhere() {
     let (host, other) = (host_that_knows_the_stranger(PATIENT), host_that_knows_the_stranger(PATIENT));
-    let mut foe = Foe::proven(&host, STRANGER);
-    assert_eq!(foe.exchange(b"ab"), Some(b"ba".to_vec()));
+    let mut foe = Foe::connect_stream(&host, STRANGER);
+    foe.prove();
+    foe.await_end();
     for (to, hello_bytes) in [(&host, HELLO_BYTES), (&other, 0)] {
-        let mut again = Foe::connect(to, STRANGER);
+        let mut again = Foe::connect_without_tls(to, STRANGER);
         again.send(&foe.sent);
         assert_eq!(again.await_end(), hello_bytes);
         assert_eq!(to.total(Metric::BulkForged), 1);
     }
-    // Within the session, too.
-    let request = foe.sent[HELLO_BYTES + FRAME_HEAD_BYTES..].to_vec();
-    foe.send(&request);
-    assert_eq!(foe.await_end(), 0);
-    assert_eq!((host.total(Metric::BulkForged), host.total(Metric::BulkServed)), (2, 1));
+    assert_eq!([host, other].map(|it| it.plane.frame_streams.load(Ordering::SeqCst)), [1, 0]);
 }
 
 #[test]
@@ -159,7 +157,7 @@ fn garbage_is_refused_at_once() {
     let host = Host::start();
     let garbage: [&[u8]; 4] = [b"G", b"VltP and so on", b"\0", &[0xff; 4_096]];
     for bytes in garbage {
-        let mut foe = Foe::connect(&host, STRANGER);
+        let mut foe = Foe::connect_without_tls(&host, STRANGER);
         foe.send(bytes);
         assert_eq!(foe.await_end(), 0);
     }
@@ -270,7 +268,7 @@ fn ask_a_foe(times: Times, wrong: impl FnOnce(&mut Foe)) -> String {
 fn an_answerer_may_be_hostile_too() {
     let failed = |why: &str| format!("{why}bulk_asked 1, bulk_failed 1");
     let wrong = |wrong: &dyn Fn(&mut Foe)| ask_a_foe(PATIENT, wrong);
-    for bit in [0, 8, 32, 159, 160, 183] {
+    for bit in [0, 8, 32, 159] {
         let flip = |foe: &mut Foe| {
             let mut frame = foe.frame(b"response");
             frame[bit / 8] ^= 1 << (bit % 8);
@@ -283,6 +281,13 @@ fn an_answerer_may_be_hostile_too() {
             counts == failed("bulk_forged 1, ") || (bit < 32 && counts == failed("")),
             "bit {bit}: {counts}"
         );
+    }
+    for at in [5, 30, 49] {
+        let alter = |foe: &mut Foe| {
+            let frame = foe.frame(b"response");
+            foe.send_altered(&frame, at);
+        };
+        assert_eq!(wrong(&alter), failed("bulk_forged 1, "), "byte {at}");
     }
     let bomb = |foe: &mut Foe| {
         foe.send(&[0xff; FRAME_HEAD_BYTES]);

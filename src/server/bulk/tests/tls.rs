@@ -11,10 +11,6 @@ pub(super) fn backup_key() -> AccessKey {
     AccessKey::client(b"the backup key of these tests").unwrap()
 }
 
-fn requiring(key: [u8; 32], times: Times) -> Host {
-    Host::start_in_mode("127.0.0.1:0".parse().unwrap(), key, times, true)
-}
-
 /// Starts a TLS record of this length, and sends no more.
 fn begin_record(host: &Host, length: u16) -> TcpStream {
     let mut stream = TcpStream::connect(host.address).unwrap();
@@ -30,40 +26,27 @@ fn await_end(mut stream: TcpStream) {
 }
 
 #[test]
-fn requests_and_streamed_frames_of_all_sizes_pass() {
-    let (a, b) = (requiring(KEY, PATIENT), requiring(KEY, PATIENT));
-    a.meet(&b);
-    for request in (0..60).map(payload).chain([vec![], vec![7; LARGE_FRAME_BYTES_MAX]]) {
-        assert!(a.exchange(&b, &request).unwrap().iter().rev().eq(&request), "{} bytes", request.len());
-    }
-    let frame: Vec<u8> = STREAMED_FRAMES.magic.into_iter().chain((0..251).cycle().take(1 << 20)).collect();
-    assert_eq!(a.exchange(&b, &frame), Some(vec![]));
-    assert!(*b.plane.frames.lock() == [frame]);
-    assert_eq!(b.total(Metric::BulkAccepted), 1);
-}
-
-#[test]
 fn plaintext_and_a_wrong_key_are_refused_with_their_cause() {
-    let (host, plaintext, other_key) = (requiring(KEY, PATIENT), Host::start(), requiring([2; 32], PATIENT));
-    for other in [&plaintext, &other_key] {
-        host.meet(other);
-        assert_eq!(other.exchange(&host, b"x"), None);
-    }
+    let (host, other_key) = (Host::start(), Host::start_with([2; 32], PATIENT));
+    host.meet(&other_key);
+    let mut plaintext = Foe::connect_without_tls(&host, other_key.me);
+    plaintext.send(&plaintext.talk.hello());
+    assert_eq!(plaintext.await_end(), 0);
+    assert_eq!(other_key.exchange(&host, b"x"), None);
     wait_until("both are logged", || host.plane.refused.lock().len() == 2);
     assert_eq!((host.total(Metric::BulkPlaintext), host.total(Metric::BulkForged)), (1, 1));
     let causes = host.plane.refused.lock().clone();
     assert!(causes[0].contains("not encrypted") && causes[1].contains("wrong cluster key"), "{causes:?}");
-    assert_eq!(host.exchange(&plaintext, b"ab"), Some(b"ba".to_vec()), "every mode accepts TLS");
 }
 
 #[test]
 fn a_backup_key_makes_only_its_requests_and_is_no_member() {
-    let host = requiring(KEY, PATIENT);
+    let host = Host::start();
     host.plane.members.lock().insert(MemberId::PROGRAM);
     let mut line = Line::connect(host.address, &Credential::backup(&backup_key())).unwrap();
     assert_eq!(line.ask(b"size 2").unwrap(), b"rr");
     assert!(line.ask(b"write").is_err());
-    let impostor = requiring(backup_key().for_backups(), PATIENT);
+    let impostor = Host::start_with(backup_key().for_backups(), PATIENT);
     host.meet(&impostor);
     assert_eq!(impostor.exchange(&host, b"size 2"), None);
     assert_eq!((host.total(Metric::RefusedPrivilege), host.total(Metric::BulkServed)), (2, 1));
@@ -71,7 +54,7 @@ fn a_backup_key_makes_only_its_requests_and_is_no_member() {
 
 #[test]
 fn unfinished_handshakes_are_bounded_in_number_time_and_size() {
-    let host = requiring(KEY, PATIENT);
+    let host = Host::start();
     let mut long = begin_record(&host, 16_000);
     long.write_all(&[1; HANDSHAKE_BYTES_MAX]).unwrap();
     await_end(long);
@@ -79,7 +62,7 @@ fn unfinished_handshakes_are_bounded_in_number_time_and_size() {
     await_end(held.remove(0));
     assert_eq!((host.total(Metric::BulkForged), host.total(Metric::BulkRefusedFull)), (1, 1));
 
-    let hasty = requiring(KEY, Times { handshake: SHORT, ..PATIENT });
+    let hasty = Host::start_with(KEY, Times { handshake: SHORT, ..PATIENT });
     await_end(begin_record(&hasty, 100));
     assert_eq!(hasty.total(Metric::BulkTimedOut), 1);
 }

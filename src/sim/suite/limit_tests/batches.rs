@@ -208,7 +208,7 @@ fn a_replica_reports_a_dropped_record_and_checks_later_writes_with_its_peers() {
     }
     assert_eq!(cluster.count(0, Metric::CompletionsDropped), 2);
     let sent = cluster.handle(0, CLIENT, &batch([put(1, key)]));
-    assert!(matches!(messages(&sent)[..], [Message::AskCompletion { .. }]));
+    assert!(matches!(cluster.messages(&sent)[..], [Message::AskCompletion { .. }]));
 }
 
 #[test]

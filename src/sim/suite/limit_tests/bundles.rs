@@ -10,7 +10,7 @@ fn the_writes_and_forwards_of_a_batch_share_one_datagram_per_member() {
     let mut cluster = Cluster::new(3, &[]);
     let datagram = batch((0..3).map(|node| put(node as u128, cluster.key_coordinated_by(node))));
     let sent = cluster.handle(0, CLIENT, &datagram);
-    assert_eq!((sent.len(), messages(&sent).len()), (2, 4));
+    assert_eq!((sent.len(), cluster.messages(&sent).len()), (2, 4));
     assert_eq!(
         statuses_in(Format::Protobuf, &cluster.deliver(cluster.0.hosts[0].address, sent)),
         [Status::Success; 3]

@@ -24,7 +24,7 @@ impl Cluster {
         while let Some((from, node, bytes)) = queue.pop_front() {
             let sent = self.handle(node, from, &bytes);
             kinds.extend(
-                messages(&sent).iter().map(|it| format!("{it:?}").split(' ').next().unwrap().to_owned()),
+                self.messages(&sent).iter().map(|it| format!("{it:?}").split(' ').next().unwrap().to_owned()),
             );
             for (to, bytes) in sent {
                 match self.0.hosts.iter().position(|host| host.address == to) {
@@ -113,9 +113,9 @@ fn grouped_requests_that_found_nothing_are_not_executed_after_a_failover() {
 fn delayed_forwards_get_a_completion_check() {
     let mut cluster = Cluster::new(2, &[]);
     let sent = cluster.handle(1, CLIENT, &puts(0, &cluster.keys_coordinated_by(0, 1), 1));
-    let [Message::Forwards { client, entries, .. }] = messages(&sent)[..] else { panic!("{sent:?}") };
+    let [Message::Forwards { client, entries, .. }] = cluster.messages(&sent)[..] else { panic!("{sent:?}") };
     let sent = cluster.handle_message(&Message::Forwards { client, waited_ms: 300, entries });
-    assert!(matches!(messages(&sent)[..], [Message::AskCompletion { .. }]), "{sent:?}");
+    assert!(matches!(cluster.messages(&sent)[..], [Message::AskCompletion { .. }]), "{sent:?}");
 }
 
 /// No replica can prove a miss alone.
@@ -164,7 +164,7 @@ fn a_witness_gives_a_group_no_result_for_the_awaited_key() {
     });
     let sent = cluster.handle(1, CLIENT, &gets(&[key]));
     let sent = cluster.handle(0, cluster.0.hosts[1].address, &sent[0].1);
-    let [Message::ReadResults { entries, .. }] = messages(&sent)[..] else { panic!("{sent:?}") };
+    let [Message::ReadResults { entries, .. }] = cluster.messages(&sent)[..] else { panic!("{sent:?}") };
     assert_eq!(ReadResult::decode_all(entries).next().unwrap().finding, Finding::Undecided);
 }
 

@@ -1,6 +1,6 @@
 //! The limits of strict mode.
 
-use super::{CLIENT, Cluster, messages, put, request, status};
+use super::{CLIENT, Cluster, put, request, status};
 use violet_base::metrics::Metric;
 use violet_base::peer::Message;
 use violet_base::time::Duration;
@@ -60,7 +60,7 @@ fn a_strict_request_is_dropped_after_eighteen_forwards() {
     let mut cluster = cluster(2, &[("replicas", "1")]);
     let key = cluster.key_coordinated_by(1);
     let sent = cluster.handle(0, CLIENT, &put(0, key));
-    let [Message::Strict(body)] = messages(&sent)[..] else { panic!("it is forwarded") };
+    let [Message::Strict(body)] = cluster.messages(&sent)[..] else { panic!("it is forwarded") };
     let Some(Body::Request(request)) = Body::decode(body) else { panic!("it is a request") };
     let mut forwards = |hops| {
         let mut body = Vec::new();

@@ -10,9 +10,9 @@ fn gets(first: u128, keys: &[Key]) -> Vec<u8> {
 }
 
 /// The bodies of the strict frames.
-fn bodies(sent: &Sent) -> Vec<Body<'_>> {
+fn bodies(cluster: &Cluster, sent: &Sent) -> Vec<Body<'static>> {
     let body = |message| if let Message::Strict(bytes) = message { Body::decode(bytes) } else { None };
-    messages(sent).into_iter().filter_map(body).collect()
+    cluster.messages(sent).into_iter().filter_map(body).collect()
 }
 
 impl Cluster {
@@ -55,7 +55,7 @@ fn strict_reads_need_one_check_per_member_whatever_other_keys_are_written() {
     let others = cluster.keys_coordinated_by(0, 128).split_off(64);
     cluster.handle(0, CLIENT, &puts(100, &others, 1));
     let sent = cluster.handle(0, CLIENT, &gets(200, &keys));
-    assert!(matches!(bodies(&sent)[..], [Body::Check(_), Body::Check(_)]));
+    assert!(matches!(bodies(&cluster, &sent)[..], [Body::Check(_), Body::Check(_)]));
     assert_eq!(cluster.complete(sent[..1].to_vec()), []);
     assert_eq!(cluster.complete(sent[1..].to_vec()), [Status::Success; 64]);
 }
@@ -79,7 +79,7 @@ fn a_check_covers_64_reads() {
     let key = keys.find(|key| !outsider.preference_list(key).0[..3].contains(&outsider.address)).unwrap();
     let (forwarded, mut bundle) =
         (cluster.handle(1, CLIENT, &request(0, Operation::Get { key })), Vec::new());
-    (0..70).for_each(|_| Bundled::push(&mut bundle, &bodies(&forwarded)[0]));
+    (0..70).for_each(|_| Bundled::push(&mut bundle, &bodies(&cluster, &forwarded)[0]));
     let sent = cluster.handle_message(&Message::Strict(&bundle));
     assert_eq!(cluster.deliver(cluster.0.hosts[0].address, sent).len(), 70);
     assert_eq!(cluster.count(0, Metric::StrictGroupedReads), 64);
@@ -104,7 +104,7 @@ fn a_restarted_node_reuses_no_token_of_a_check() {
     let keys = cluster.keys_coordinated_by(0, 2);
     let [before, after] = [0, 10].map(|first| {
         let sent = cluster.handle(0, CLIENT, &gets(first, &keys));
-        let Body::Check(check) = bodies(&sent)[0] else { panic!("the reads are grouped") };
+        let Body::Check(check) = bodies(&cluster, &sent)[0] else { panic!("the reads are grouped") };
         cluster.0.stop(0);
         cluster.0.start(0);
         cluster.0.run_for(Duration::from_secs(10));
@@ -118,12 +118,14 @@ fn nested_bundles_and_checks_of_another_register_are_refused() {
     let mut cluster = Cluster::new(3, STRICT);
     let keys = cluster.keys_coordinated_by(1, 2);
     let sent = cluster.handle(1, CLIENT, &gets(0, &keys));
-    let Body::Check(check) = bodies(&sent)[0] else { panic!("the reads are grouped") };
+    let Body::Check(check) = bodies(&cluster, &sent)[0] else { panic!("the reads are grouped") };
     for (register, expected) in [(check.register, 0b11), (check.register ^ 1, 0)] {
         let (mut bundle, mut nested) = (Vec::new(), Vec::new());
         Bundled::push(&mut bundle, &Body::Check(Check { register, ..check }));
         let answer = cluster.handle_message(&Message::Strict(&bundle));
-        assert!(matches!(bodies(&answer)[..], [Body::Validated { validated, .. }] if validated == expected));
+        assert!(
+            matches!(bodies(&cluster, &answer)[..], [Body::Validated { validated, .. }] if validated == expected)
+        );
         Bundled::push(&mut nested, &Body::Bundle(Bundled(&bundle)));
         assert_eq!(cluster.handle_message(&Message::Strict(&nested)), []);
     }

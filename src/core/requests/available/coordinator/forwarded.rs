@@ -8,9 +8,7 @@ use crate::cluster::Turn;
 use crate::replica::state::Candidacy;
 use crate::requests::available::arrival::Arrival;
 use crate::requests::available::mutation::Mutation;
-use crate::requests::op::{
-    Action, Change, Decoded, Op, ReplyRoute, ReplyShape, ReplyTo, decode, decode_into,
-};
+use crate::requests::op::{Action, Change, Decoded, Op, ReplyRoute, ReplyTo, decode, decode_into};
 use crate::requests::shared::PerRequest;
 use crate::requests::shared::batch::places_in;
 use crate::requests::shared::cold::Sender;
@@ -90,15 +88,9 @@ impl Coordinator {
         None
     }
 
-    /// Handles a mutation that another member forwarded. The read of an item goes to `on_read`, with its age.
+    /// Handles a mutation that another member forwarded.
     #[inline]
-    pub(crate) fn on_forward(
-        &self,
-        turn: &mut Turn<'_>,
-        message: &Message<'_>,
-        late_by: Duration,
-        on_read: impl FnOnce(&mut Turn<'_>, &Op<'_>, Duration),
-    ) {
+    pub(crate) fn on_forward(&self, turn: &mut Turn<'_>, message: &Message<'_>, late_by: Duration) {
         let Message::Forward { client, front_end, waited_ms, hops, fast_path, datagram } = *message else {
             return;
         };
@@ -126,10 +118,7 @@ impl Coordinator {
             Decoded::Batch(_) | Decoded::Command(..) => return turn.outbox.count(Metric::PeerUnexpected),
         };
         let Some(change) = op.action.change() else {
-            return match op.client.shape {
-                ReplyShape::Item if !is_own => on_read(turn, op, waited),
-                _ => turn.outbox.count(Metric::PeerUnexpected),
-            };
+            return turn.outbox.count(Metric::PeerUnexpected);
         };
         if !siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {
             return self.shared.answer_status(turn, &op.client, Status::Malformed);
