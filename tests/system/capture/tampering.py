@@ -21,7 +21,8 @@ COUNTERS = {
     "replayed": {"request": "dropped_replayed", "frame": LATE_FRAME, "gossip": LATE_FRAME},
     "altered": {"request": "refused_wrong_key", "frame": "peer_forged", "gossip": "peer_forged"},
     "reflected": {"reply": "refused_plaintext", "frame": "peer_forged", "gossip": "peer_forged"},
-    "plaintext": {"request": "refused_plaintext", "frame": "peer_plaintext", "gossip": "peer_plaintext"},
+    "plaintext": {"request": "refused_plaintext"},
+    "relabelled": {"frame": "peer_plaintext", "gossip": "peer_plaintext"},
     "after restart": {"request": "dropped_replayed", "frame": LATE_FRAME, "gossip": LATE_FRAME},
 }
 ENCRYPTED_REQUEST, ENCRYPTED_REPLY = b"\xf5VAuth\x06\x03", b"\xf5VAuth\x06\x05"
@@ -41,8 +42,15 @@ def flip_bit(packet: Packet, number: int) -> Packet:
     return replace(packet, payload=bytes(payload))
 
 
+def label_as_plaintext(packet: Packet) -> Packet:
+    """Clears the bit in a frame's version that says it is encrypted."""
+    payload = bytearray(packet.payload)
+    payload[4] &= 0x7F
+    return replace(packet, payload=bytes(payload))
+
+
 class Tampering:
-    """`plaintext` was recorded in an unencrypted cluster with the same addresses and keys."""
+    """`plaintext` was recorded from unencrypted clients of a cluster with the same addresses and keys."""
 
     def __init__(self, cluster: KeyedCluster, wire: Wire, plaintext: list[Packet], plaintext_keys: list[str]) -> None:
         self.cluster, self.wire, self.plaintext = cluster, wire, plaintext
@@ -94,9 +102,8 @@ class Tampering:
             packets = [replace(packet, source=packet.target, target=packet.source) for packet in packets]
         if case == "after restart":
             packets = [packet for packet in packets if packet.target[0] == self.receiver.host]
-        if case == "plaintext" and path != "request":
-            # Every release reads greetings, which have version 0.
-            packets = [packet for packet in packets if packet.payload[4] != 0]
+        if case == "relabelled":
+            packets = [label_as_plaintext(packet) for packet in packets]
         packets = [packet for packet in packets if packet.target[1] == self.receiver.port][-SAMPLE:]
         return [flip_bit(packet, n) for n, packet in enumerate(packets)] if case == "altered" else packets
 

@@ -8,9 +8,8 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
-from harness.launcher import WAIT_SECONDS, Failed, run_client
+from harness.launcher import WAIT_SECONDS, Failed
 from upgrade.keyed import KeyedCluster
 
 from .wire import Packet, Wire
@@ -31,7 +30,7 @@ class Planted:
 
 @dataclass(frozen=True)
 class Phase:
-    """Without encryption, its `packets` must show its markers on each of its `paths`."""
+    """Its markers travel on each of its `paths`. In the control, its `packets` must show them on those of clients."""
 
     name: str
     markers: list[bytes]
@@ -46,10 +45,10 @@ def expect(holds: bool, what: str) -> None:
 
 
 class Traffic:
-    """Starts a cluster, and runs the phases. `tools` is another violet-client for `dump`, `load` and `snapshot`."""
+    """Starts a cluster, and runs the phases."""
 
-    def __init__(self, cluster: KeyedCluster, wire: Wire, is_locked: bool, tools: Path | None = None) -> None:
-        self.cluster, self.wire, self.is_locked, self.tools = cluster, wire, is_locked, tools
+    def __init__(self, cluster: KeyedCluster, wire: Wire, is_locked: bool) -> None:
+        self.cluster, self.wire, self.is_locked = cluster, wire, is_locked
         self.phases: list[Phase] = []
         self.small = Planted(60, SMALL_BYTES)
         # Also those between the phases.
@@ -100,14 +99,14 @@ class Traffic:
         users.write_text(f"app:{self._password}\n")
         # On loopback, nodes fragment frames only when told to.
         cluster.settings.update(admin_commands="key", verify_source="on", scan="on", cut_frames="always")
-        cluster.settings.update(memcached_auth_file=users, memcached_tls="off", peer_encryption="accept")
+        cluster.settings.update(memcached_auth_file=users, memcached_tls="off")
         if self.is_locked:
             request = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=node -addext subjectAltName=DNS:node"
             subprocess.run(
                 [*request.split(), "-keyout", key, "-out", self._certificate], check=True, capture_output=True
             )
             cluster.settings.update(tls_cert_file=self._certificate, tls_key_file=key, memcached_tls="require")
-            cluster.settings.update(peer_encryption="require", client_encryption="require")
+            cluster.settings.update(client_encryption="require")
             # Otherwise recordings are dropped for their age, and never reach the replay protection.
             cluster.settings.update(stale_after_ms=60_000, patience_ms=60_000)
             cluster.clients_encrypt = True
@@ -138,27 +137,22 @@ class Traffic:
                     expect(replies.readline() + replies.readline() == value + b"\r\nEND\r\n", "memcached get")
 
     def _back_up(self, stored: Planted) -> None:
-        # This release's tools use TLS whenever the node supports it.
-        paths, directory, loaded = "bulk" if self.tools else "", self.cluster.directory, Planted(20, SMALL_BYTES)
-        with self._phase("dump", paths, stored.key, stored.value):
+        directory, loaded = self.cluster.directory, Planted(20, SMALL_BYTES)
+        with self._phase("dump", "bulk", stored.key, stored.value):
             expect(self._tool("dump").count(stored.key.decode()) == len(stored.pairs), "dump")
         lines = [json.dumps({"key": key, "value": value.decode()}) + "\n" for key, value in loaded.pairs.items()]
         (directory / "load.jsonl").write_text("".join(lines))
-        with self._phase("load", paths, loaded.key, loaded.value):
+        with self._phase("load", "bulk", loaded.key, loaded.value):
             self._tool("load", str(directory / "load.jsonl"))
             with self.cluster.connect(self.cluster.nodes) as client:
                 expect(client.get_many(loaded.pairs) == [*loaded.pairs.values()], "load")
-        with self._phase("snapshot", paths, stored.key, stored.value):
+        with self._phase("snapshot", "bulk", stored.key, stored.value):
             self._tool("snapshot", str(directory / "snapshot"))
         contents = self._tool("dump", "--snapshot", str(directory / "snapshot"))
         expect(contents.count(stored.key.decode()) == len(stored.pairs), "snapshot")
 
     def _tool(self, *words: str) -> str:
-        cluster = self.cluster
-        if self.tools is None:
-            return cluster.client(*words).stdout
-        words += ("--client-key-file", str(cluster.client_key))
-        return run_client(self.tools, [cluster.nodes[0].address], *words, key_file=cluster.cluster_key).stdout
+        return self.cluster.client(*words).stdout
 
     @contextmanager
     def _phase(self, name: str, paths: str, *markers: bytes) -> Iterator[None]:
