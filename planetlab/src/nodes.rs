@@ -93,8 +93,7 @@ fn node_args() -> [Arg; 4] {
         Arg::new("locked")
             .long("locked")
             .help(
-                "Set admin-commands=key, verify-source=on and peer-encryption=require, overriding the \
-                 inventory. Persists across restarts.",
+                "Set admin-commands=key and verify-source=on, overriding the inventory. Persists across restarts.",
             )
             .action(ArgAction::SetTrue),
         Arg::new("set")
@@ -463,10 +462,10 @@ mod tests {
             plan.settings.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(check(start_command(), &["--set", "verify-source=off"]), "open 127.0.0.1,::1 off");
-        assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 require on");
-        assert_eq!(check(restart_command(), &["--set", "replicas=2"]), "key 127.0.0.1,::1 require 2 on");
-        assert_eq!(check(start_command(), &["--only", "a"]), "key 127.0.0.1,::1 require 2 on");
-        assert_eq!(check(restart_command(), &["--set", "workers=7"]), "key 127.0.0.1,::1 require 2 on 7");
+        assert_eq!(check(restart_command(), &["--locked"]), "key 127.0.0.1,::1 on");
+        assert_eq!(check(restart_command(), &["--set", "replicas=2"]), "key 127.0.0.1,::1 2 on");
+        assert_eq!(check(start_command(), &["--only", "a"]), "key 127.0.0.1,::1 2 on");
+        assert_eq!(check(restart_command(), &["--set", "workers=7"]), "key 127.0.0.1,::1 2 on 7");
         assert_eq!(check(start_command(), &["--unset", "replicas,admin"]), "open 127.0.0.1,::1 7");
     }
 

@@ -10,8 +10,7 @@ type EmbeddedFile = (&'static str, &'static str, fn() -> String);
 
 const CONFIG: &str = include_str!("../packaging/violet.toml");
 /// The commented lines of [`CONFIG`] that `--locked` enables.
-const LOCKED: [&str; 3] =
-    ["admin-commands = \"key\"", "verify-source = \"on\"", "peer-encryption = \"require\""];
+const LOCKED: [&str; 2] = ["admin-commands = \"key\"", "verify-source = \"on\""];
 
 /// The first and the last line of the part of [`CONFIG`] that a purpose replaces.
 const STORAGE: (&str, &str) = ("# Choose the mode", "memory-mib = 160\n");
@@ -42,7 +41,7 @@ pub fn command() -> Command {
     let files = FILES.iter().map(|(name, about, _)| Command::new(*name).about(*about));
     let locked = Arg::new("locked")
         .long("locked")
-        .help("Require the cluster key for admin commands and encryption between members, and verify client addresses.")
+        .help("Require the cluster key for admin commands, and verify client addresses.")
         .action(ArgAction::SetTrue);
     let purpose = Arg::new("for")
         .long("for")
@@ -57,7 +56,7 @@ pub fn command() -> Command {
         .after_help(
             "Options of config:\n      \
              --for <purpose>  cache, sessions (a session store) or records (a system of record)\n      \
-             --locked         Enable access control, and require encryption between members",
+             --locked         Enable access control",
         )
         .disable_help_subcommand(true)
 }

@@ -8,7 +8,7 @@ WORKDIR /var/lib/violet
 VOLUME /var/lib/violet
 # The default command listens on loopback, which suits --network host. To publish the port from a bridge network, run:
 #   serve --listen 0.0.0.0:4410 --advertise HOST_IP:4410 --cluster-key-file FILE --client-key-file FILE
-#     --admin-commands key --verify-source on --peer-encryption require --client-encryption require
+#     --admin-commands key --verify-source on --client-encryption require
 EXPOSE 4410/udp 4410/tcp
 ENTRYPOINT ["violet"]
 CMD ["serve"]

@@ -91,7 +91,7 @@ configure serve --listen "0.0.0.0:$port" --advertise "127.0.0.1:$port" --cluster
 grep -q allow-clients "$work/log" || fail 'the refusal does not name allow-clients'
 
 configure serve --listen "127.0.0.1:$port" --cluster-key-file /keys/cluster.key --client-key-file /keys/client.key \
-  --admin-commands key --verify-source on --peer-encryption require --client-encryption require
+  --admin-commands key --verify-source on --client-encryption require
 
 start with_key
 with_key put greeting hello || fail 'a write failed'

@@ -157,8 +157,6 @@ package() {
 
   settings=$debian/etc/violet/violet.toml
   grep -qx 'admin-commands = "key"' "$settings" || { echo 'package: a first installation is not locked'; exit 1; }
-  grep -qx 'peer-encryption = "require"' "$settings" ||
-    { echo 'package: a first installation does not require encryption'; exit 1; }
   sed -i "s/:4410/:$port/" "$settings" "$debian/etc/violet/servers.txt"
   # What systemd does for the unit.
   keys=/run/credentials/violet.service

@@ -17,7 +17,6 @@ x-settings: &settings
   VIOLET_CLIENT_KEY_FILE: /run/secrets/violet-client-key
   VIOLET_ADMIN_COMMANDS: key
   VIOLET_VERIFY_SOURCE: "on"
-  VIOLET_PEER_ENCRYPTION: require
   # A node that exited after `leave` would be restarted, and would join again.
   VIOLET_AFTER_LEAVE: wait
 

@@ -182,7 +182,6 @@ fn locked_settings_differ_only_in_access_control() {
         .map(|arguments| printed(arguments).parse::<toml::Table>().expect("TOML"));
     assert_eq!(locked.remove("admin-commands"), Some("key".into()));
     assert_eq!(locked.remove("verify-source"), Some("on".into()));
-    assert_eq!(locked.remove("peer-encryption"), Some("require".into()));
     assert_eq!(locked, open);
 }
 

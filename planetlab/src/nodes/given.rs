@@ -13,8 +13,7 @@ use crate::files;
 use crate::inventory::local_dir;
 
 /// What `--locked` sets, as `violet print config --locked` does.
-pub(super) const LOCKED_SETTINGS: [(&str, &str); 3] =
-    [("admin-commands", "key"), ("peer-encryption", "require"), ("verify-source", "on")];
+pub(super) const LOCKED_SETTINGS: [(&str, &str); 2] = [("admin-commands", "key"), ("verify-source", "on")];
 
 /// The file in the local directory that stores them.
 const FILE: &str = "settings.json";
