@@ -41,16 +41,6 @@ pub enum Interface {
     MultiGet,
 }
 
-/// What a load encrypts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encrypted {
-    /// What the nodes encrypt by default.
-    Default,
-    Nothing,
-    Members,
-    MembersAndClients,
-}
-
 /// A load, and the cluster that it needs.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLoad {
@@ -69,7 +59,8 @@ pub struct ClientLoad {
     pub depth: usize,
     /// The keys do not fit, so the server evicts.
     pub is_full_cache: bool,
-    pub encrypted: Encrypted,
+    /// The clients encrypt their requests.
+    pub is_encrypted: bool,
     pub change: Change,
     /// Every copy is fsynced before the reply.
     pub is_durable: bool,
@@ -97,7 +88,7 @@ impl ClientLoad {
         clients: CLIENTS,
         depth: 64,
         is_full_cache: false,
-        encrypted: Encrypted::Default,
+        is_encrypted: false,
         change: Change::Set,
         is_durable: false,
     };
@@ -128,8 +119,6 @@ impl ClientLoad {
             (self.is_full_cache, "when-full=", "evict"),
             // The default does the same for every address except loopback.
             (self.mtu.is_some(), "cut-frames=", "always"),
-            (self.encrypted == Encrypted::Nothing, "peer-encryption=", "accept"),
-            (self.encrypted != Encrypted::Default, "peer-encryption=", "require"),
         ] {
             if is_needed && !home.settings.iter().any(|setting| setting.starts_with(name)) {
                 home.settings.push(format!("{name}{value}"));
@@ -164,7 +153,7 @@ impl ClientLoad {
         }
         Ok(match self.mtu {
             Some(mtu) => Protocol::VioletSplit(mtu - HEADER_BYTES),
-            None if self.encrypted == Encrypted::MembersAndClients => {
+            None if self.is_encrypted => {
                 Protocol::VioletEncrypted(key::read(cluster.nodes.key_file()).map_err(anyhow::Error::msg)?)
             }
             None => Protocol::Violet(Format::Raw, IdKind::Session),

@@ -5,7 +5,7 @@ use serde::Serialize;
 use violet_client::Format;
 
 pub use crate::servers::client_loads::CLIENTS;
-use crate::servers::client_loads::{ClientLoad, Encrypted, Interface};
+use crate::servers::client_loads::{ClientLoad, Interface};
 use violet_measure::bench::BenchArguments;
 use violet_measure::bench::pipelined::Change;
 use violet_measure::load::IdKind;
@@ -259,14 +259,6 @@ impl Row {
 const ONE_NODE_GETS: ClientLoad =
     ClientLoad { nodes: 1, interface: Interface::Memcached, ..ClientLoad::GETS };
 const MULTI_GETS: ClientLoad = ClientLoad { interface: Interface::MultiGet, depth: 100, ..ClientLoad::GETS };
-const UNENCRYPTED: ClientLoad = ClientLoad { encrypted: Encrypted::Nothing, ..ClientLoad::PLAIN };
-const UNENCRYPTED_LARGE_SETS: ClientLoad = ClientLoad {
-    encrypted: Encrypted::Nothing,
-    keys: 400,
-    value_bytes: 100_000,
-    depth: 1,
-    ..ClientLoad::MEMCACHED_SETS
-};
 const SINGLE_SETS: ClientLoad =
     ClientLoad { keys: 10_000, get_percent: 0, clients: 64, depth: 1, ..ClientLoad::ITEMS };
 const DURABLE_SETS: ClientLoad = ClientLoad { is_durable: true, ..SINGLE_SETS };
@@ -578,31 +570,13 @@ pub const ROWS: &[Row] = &[
         goal: Some(Goal::AtLeast(0.95)),
     },
     Row {
-        name: "encrypted-members",
-        what: "3 nodes, depth 64: encryption between members / none",
-        method: Method::Clients(
-            ClientLoad { encrypted: Encrypted::Members, ..UNENCRYPTED },
-            Baseline::Violet(&UNENCRYPTED),
-        ),
-        goal: Some(Goal::AtLeast(0.9)),
-    },
-    Row {
         name: "encrypted-clients",
-        what: "3 nodes, depth 64: encryption of members and clients / none",
+        what: "3 nodes, depth 64: encrypting clients / plaintext clients",
         method: Method::Clients(
-            ClientLoad { encrypted: Encrypted::MembersAndClients, ..UNENCRYPTED },
-            Baseline::Violet(&UNENCRYPTED),
+            ClientLoad { is_encrypted: true, ..ClientLoad::PLAIN },
+            Baseline::Violet(&ClientLoad::PLAIN),
         ),
         goal: Some(Goal::AtLeast(0.75)),
-    },
-    Row {
-        name: "encrypted-100k",
-        what: "3 nodes, memcached sets of 100 KB: encryption between members / none",
-        method: Method::Clients(
-            ClientLoad { encrypted: Encrypted::Members, ..UNENCRYPTED_LARGE_SETS },
-            Baseline::Violet(&UNENCRYPTED_LARGE_SETS),
-        ),
-        goal: Some(Goal::AtLeast(0.8)),
     },
     Row {
         name: "full-cache",
