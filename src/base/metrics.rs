@@ -111,8 +111,8 @@ metrics! {
         ShedPeerFull "shed_peer_full" "requests" "Requests shed because too many operations or bytes were waiting for one member."
     }
     PeerLost {
-        PeerForged "peer_forged" "frames" "Frames with a wrong MAC."
-        PeerPlaintext "peer_plaintext" "frames" "Unencrypted frames refused by peer-encryption=require."
+        PeerForged "peer_forged" "frames" "Frames that do not decrypt."
+        PeerPlaintext "peer_plaintext" "frames" "Unencrypted frames, which are always refused."
         PeerMisaddressed "peer_misaddressed" "frames" "Encrypted frames that were not made for this start of the node: replays, and the first frames of a member that has not heard from it."
         PeerMalformed "peer_malformed" "frames" "Authentic frames that cannot be decoded."
         PeerReplayed "peer_replayed" "frames" "Frames seen before, or too far out of order."
@@ -144,7 +144,6 @@ metrics! {
         RefusedPrivilege "refused_privilege" "requests" "Requests that a read-only or backup credential does not permit."
         ClientEncrypted "client_encrypted" "datagrams" "Encrypted client datagrams that were accepted."
         ClientUnencrypted "client_unencrypted" "requests" "Datagrams and streams that were accepted with a key but without encryption. It must stay constant before client-encryption=require."
-        PeerUnencrypted "peer_unencrypted" "frames" "Unencrypted frames that were accepted. It must stay constant before peer-encryption=require."
         RefusedSpace "refused_space" "requests" "Writes refused for lack of memory or disk space."
         RefusedReadOnly "refused_read_only" "requests" "PUTs and REMOVEs refused because the log cannot be written; also counted in refused_space."
         RefusedMinority "refused_minority" "requests" "Item commands, scans and flushes refused because this node has no majority."
@@ -275,7 +274,7 @@ metrics! {
         BulkRefusedFull "bulk_refused_full" "connections" "Connections to the service port that were refused or displaced at a connection limit."
         BulkRefusedUnknown "bulk_refused_unknown" "connections" "Bulk connections closed because the authenticated peer is not a member."
         BulkForged "bulk_forged" "connections" "Bulk connections closed because of a wrong hello or MAC."
-        BulkPlaintext "bulk_plaintext" "connections" "Bulk connections without TLS that peer-encryption=require refused."
+        BulkPlaintext "bulk_plaintext" "connections" "Bulk connections that were refused because they have no TLS."
         BulkTooLarge "bulk_too_large" "connections" "Bulk connections closed because a frame exceeded the size limit."
         BulkMalformed "bulk_malformed" "connections" "Bulk connections closed because an authenticated request was malformed."
         BulkTimedOut "bulk_timed_out" "connections" "Bulk connections that timed out, excluding idle ones."

@@ -271,7 +271,7 @@ mod tests {
             now: violet_base::time::Instant::ZERO,
             pid: 1,
             seed: 1,
-            cluster_config: violet_base::peer::greeting::ClusterConfig::new([1; 32], Vec::new()),
+            cluster_config: violet_base::peer::greeting::ClusterConfig::new([1; 32], Vec::new(), 0),
             members: vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()],
             log,
             huge_pages: false,

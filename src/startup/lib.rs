@@ -189,8 +189,7 @@ pub fn boot(
 fn cluster_config(config: &Config, secrets: &Secrets) -> Result<ClusterConfig, BootError> {
     let ((own, accepted), mut random) = (secrets.cluster_keys(), [0; size_of::<u128>()]);
     SysRng.try_fill_bytes(&mut random).map_err(BootError::Random)?;
-    let cluster_config = ClusterConfig::new(own, config.shared())
-        .encrypting(config.peer_encryption, u128::from_le_bytes(random));
+    let cluster_config = ClusterConfig::new(own, config.shared(), u128::from_le_bytes(random));
     Ok(accepted
         .into_iter()
         .fold(cluster_config, ClusterConfig::accepting)

@@ -27,6 +27,29 @@ macro_rules! choices {
     )* };
 }
 
+/// The setting `peer-encryption`. Members always encrypt, so all its values mean `require`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerEncryption;
+
+impl PeerEncryption {
+    const NAMES: [&str; 3] = ["auto", "send", "require"];
+
+    /// The name of what is in force.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        "require"
+    }
+}
+
+impl SettingValue for PeerEncryption {
+    fn parse(text: &str, _: Limits) -> Option<Self> {
+        Self::NAMES.contains(&text).then_some(Self)
+    }
+    fn allowed(_: Limits) -> String {
+        Self::NAMES.join("|")
+    }
+}
+
 choices! {
     /// When a PUT or REMOVE is acknowledged.
     WriteRule {
@@ -66,17 +89,6 @@ choices! {
         Buffered "buffered"
         /// Replies wait for an fsync, which concurrent writes share.
         Sync "sync"
-    }
-    /// How far the traffic between members is encrypted. Every mode accepts encrypted traffic.
-    PeerEncryption {
-        /// This node sends plaintext.
-        Accept "accept"
-        /// The same as `send`.
-        Auto "auto"
-        /// It always encrypts.
-        Send "send"
-        /// It always encrypts, and refuses plaintext.
-        Require "require"
     }
     /// Whether native clients must encrypt.
     ClientEncryption {

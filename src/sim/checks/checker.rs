@@ -61,7 +61,7 @@ pub struct Model {
     pub nodes: usize,
     /// Both `write-rule` and `read-rule` are `quorum`.
     pub is_quorum: bool,
-    /// The settings and releases of all nodes give items their guard.
+    /// The settings of all nodes give items their guard.
     pub has_guard: bool,
     /// The longest RTT.
     pub round_trip: Duration,

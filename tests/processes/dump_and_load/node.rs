@@ -30,7 +30,7 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         now: Instant::ZERO,
         pid: 1,
         seed: 1,
-        cluster_config: ClusterConfig::new([7; 32], config.shared()),
+        cluster_config: ClusterConfig::new([7; 32], config.shared(), 0),
         members: vec![config.listen],
         sites: std::collections::BTreeMap::new(),
         log: Some(Arc::clone(&log)),
