@@ -68,7 +68,7 @@ struct Report {
     absent_replicas: Option<String>,
     fallbacks: Vec<&'static str>,
     /// It lacks receipts for an absent member, or has pruned values without them.
-    prunes_by_contact: bool,
+    lacks_receipts: bool,
     is_disk_full: bool,
     has_refused_space: bool,
     is_listener_bottleneck: bool,
@@ -282,7 +282,7 @@ impl Report {
             awaited: stats.awaited.as_deref().map(sentence),
             absent_replicas: repair.absent_replicas.as_deref().map(sentence),
             fallbacks: fallbacks::known(&stats.fallbacks),
-            prunes_by_contact: stats.receipts_missing || Some(0) < stats.counter("values_pruned_by_contact"),
+            lacks_receipts: stats.receipts_missing,
             wiped_replica: stats.wiped_replica,
             has_refused_space: Some(0) < stats.counter("refused_space"),
             is_disk_full: stats.disk.as_ref().is_some_and(|it| it.full)

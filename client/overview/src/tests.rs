@@ -32,15 +32,12 @@ fn at(seconds: u64) -> Duration {
 }
 
 #[test]
-fn pruning_without_receipts_is_a_note_and_no_problem() {
-    for (is_missing, pruned, is_noted) in [(false, 0, false), (true, 0, true), (false, 1, true)] {
+fn missing_receipts_are_a_note_and_no_problem() {
+    for is_missing in [false, true] {
         let mut sheet = Sheet::default();
-        let answer = answer(0, |stats| {
-            stats["receipts_missing"] = is_missing.into();
-            stats["counters"]["values_pruned_by_contact"] = pruned.into();
-        });
+        let answer = answer(0, |stats| stats["receipts_missing"] = is_missing.into());
         sheet.add(at(1), address(1), [(listed(1, true), answer)].into());
-        assert_eq!(sheet.health().pruning_note().is_some(), is_noted);
+        assert_eq!(sheet.health().pruning_note().is_some(), is_missing);
         assert_eq!(sheet.health().warnings(), []);
     }
 }

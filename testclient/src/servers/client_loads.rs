@@ -115,7 +115,6 @@ impl ClientLoad {
     /// their UDP ports.
     pub fn start_violet(&self, mut home: Home) -> Result<(OwnCluster, Endpoint)> {
         for (is_needed, name, value) in [
-            (self.shape != Shape::Plain, "format=", "2"),
             (self.is_full_cache, "when-full=", "evict"),
             // The default does the same for every address except loopback.
             (self.mtu.is_some(), "cut-frames=", "always"),

@@ -1,4 +1,4 @@
-//! Notes on the members' fallbacks: settings that they changed because a self-test failed, and pruning without receipts.
+//! Notes on the members' fallbacks: settings that they changed because a self-test failed, and missing receipts.
 
 use super::Health;
 
@@ -26,13 +26,13 @@ impl Health {
         FALLBACKS.iter().filter_map(note).collect()
     }
 
-    /// A note if contact times decide which keys a returning member drops.
+    /// A note if a returning member may be refused for lack of receipts.
     #[must_use]
     pub fn pruning_note(&self) -> Option<String> {
-        let members = self.affected(|report| report.prunes_by_contact.then(String::new))?;
+        let members = self.affected(|report| report.lacks_receipts.then(String::new))?;
         Some(format!(
-            "pruning falls back to contact times on {members}, because a member has data of 0.3.0 or older, or receipts \
-             were dropped for their age; a long absence can bring back deleted keys"
+            "receipts are missing on {members}, because a member has data of 0.3.0 or older, or they were dropped for \
+             their age; a member that returns from a long absence may be refused"
         ))
     }
 }
