@@ -80,10 +80,7 @@ mod tests {
             ([("data".into(), "/precious".into())].into(), vec![Host::new("a", "127.0.0.1")]);
         let plan =
             plan(Inventory { path: "i".into(), gossip: None, settings, hosts }, None, &matches).unwrap();
-        assert_eq!(
-            plan.settings.iter().map(|(_, value)| value).collect::<Vec<_>>(),
-            ["key", DATA, "require", "on"]
-        );
+        assert_eq!(plan.settings.iter().map(|(_, value)| value).collect::<Vec<_>>(), ["key", DATA, "on"]);
         assert_ne!(plan.key, cluster_key(dir.path()).unwrap());
     }
 }

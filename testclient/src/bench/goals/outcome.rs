@@ -359,7 +359,7 @@ mod tests {
     #[test]
     fn client_rows_have_goals_and_use_the_faster_baseline() {
         let rows = named("clients").unwrap();
-        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (28, 22));
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (26, 20));
         let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
         check("n15-d64-mtu", &samples, Some(1.0), Verdict::Reached);
         samples[0].fragments = 1;
