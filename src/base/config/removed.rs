@@ -9,7 +9,10 @@ pub struct RemovedSetting {
 }
 
 pub(super) const REMOVED: &[RemovedSetting] = &[
-    RemovedSetting { name: "format", remedy: "delete it, and set scan=off to keep key names private" },
+    RemovedSetting {
+        name: "format",
+        remedy: "delete it; if it was 1, set scan=off to keep key names private",
+    },
     RemovedSetting {
         name: "legacy-metrics",
         remedy: "delete it, and query the counters by their names with labels and _total, which /metrics lists",

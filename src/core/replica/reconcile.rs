@@ -75,7 +75,7 @@ struct State {
     directory: directory::DirectoryCheck,
     returns: returns::Returns,
     reported: reported::Reported,
-    refusal: outdated::Refusal,
+    outdated: Option<Outdated>,
 }
 
 impl Reconciler {

@@ -321,11 +321,6 @@ impl ReplicaStates {
         self.apply(&self.history.lock(), Event::Directory(Directory::Verified));
     }
 
-    /// The unverified data must never be served or shared.
-    pub fn on_directory_refused(&self) {
-        self.apply(&self.history.lock(), Event::Directory(Directory::Refused));
-    }
-
     /// The earlier replicas of a partition may return with data that no reachable member has.
     pub fn note_orphan(&self, partition: u16) {
         self.history.lock().orphans.insert(partition);

@@ -28,7 +28,7 @@ fn check(script: &str, node: &str, cause: Option<&str>) -> String {
         play(&format!("{script}\nrun 20s\nsaid {node}\ngets 100 via n0\nready {node} within 1s")).unwrap();
     let (_, end) = played.rsplit_once(&format!("said {node}")).unwrap();
     assert!(end.contains("gets 100 via n0\n  0 of 100"), "{played}");
-    assert_eq!(end.contains("stays out"), cause.is_some(), "{played}");
+    assert_eq!(end.contains("exited: this node has missed deletes"), cause.is_some(), "{played}");
     assert_eq!(end.ends_with("within 1s\n"), cause.is_none(), "{played}");
     if let Some(cause) = cause {
         let parts = [cause, "loses the writes that only it has", "merge-clusters=on"];
@@ -54,6 +54,35 @@ fn a_forgotten_member_that_was_paused_stays_out_also_after_a_restart() {
 }
 
 #[test]
+fn a_refused_member_holds_up_no_restart() {
+    let refused =
+        away("data=yes", "run 1s\npause n2\nrun 10s", 1) + "forget n2 via n0\nrun 30s\nresume n2\nrun 5s\n";
+    let restarts = "terminate n0\nstart n0\nrun 10s\nterminate n1\nstart n1";
+    check(&(refused + restarts), "n1", None);
+}
+
+#[test]
+fn a_member_that_starts_before_the_others_exits_when_it_meets_them() {
+    let settings = "data=yes replicas=1 await-members-s=2";
+    let forgotten = away(settings, "terminate n2\nrun 10s\nforget n2 via n0\nrun 5s\nputs 100 via n0", 30);
+    let late = away(settings, "terminate n2\nrun 30s\nputs 100 via n0", 1_700);
+    for (before, cause) in [(forgotten, FORGOTTEN), (late, TOO_LONG)] {
+        let starts = "terminate n0-n1\nstart n2\nrun 7s\nstart n0\nrun 6s\nstart n1\nrun 30s";
+        let played = play(&format!("{before}{starts}\nsaid n2\ncopies 100")).unwrap();
+        let (_, end) = played.rsplit_once("said n2").unwrap();
+        assert!(end.contains(cause) && end.ends_with("100 keys on 0 nodes\n"), "{played}");
+    }
+}
+
+#[test]
+fn a_minority_without_logs_keeps_its_writes() {
+    let script = away("", "run 5s\npartition n0 n1|n2\nrun 20s\nput k=apart via n2", 1_700)
+        + "heal\nrun 20s\nget k via n0";
+    let played = check(&script, "n2", None);
+    assert!(played.contains("get k via n0\n  apart\n"), "{played}");
+}
+
+#[test]
 fn a_forgotten_member_joins_promptly_or_empty_or_on_request() {
     let forgotten = away("data=yes", "terminate n2", 1) + "forget n2 via n0\n";
     check(&format!("{forgotten}run 1s\nstart n2"), "n2", None);
@@ -69,7 +98,7 @@ fn an_absence_beyond_the_retained_tombstones_keeps_a_node_out() {
     for (settings, stop, back) in [
         ("data=yes", "terminate n2", "start n2\nrun 5s\nsaid n2\nstart n2"),
         ("data=yes", "partition n0 n1|n2", "heal\nrun 20s\nsaid n2\nstart n2"),
-        ("", "pause n2", "resume n2"),
+        ("", "run 1s\npause n2", "resume n2"),
     ] {
         check(&(away(settings, stop, 1_700) + back), "n2", Some(TOO_LONG));
     }

@@ -187,7 +187,7 @@ pub struct Host {
     /// What its processes had written for their user.
     pub news: Vec<String>,
     /// Its last process has exited, because its data could revive deleted keys.
-    pub(super) has_exited_outdated: bool,
+    pub has_exited_outdated: bool,
     /// What else it told its user, with the level of each.
     pub events: Vec<String>,
     /// The number of datagrams that arrived while no process was running.

@@ -76,8 +76,6 @@ pub enum Directory {
     Verified,
     /// The data may contain keys that were deleted long ago.
     Unverified,
-    /// It does, and pruning cannot find them all. This is final.
-    Refused,
 }
 
 /// The state of the reply cache after the last fence.
@@ -232,10 +230,10 @@ impl Condition {
         self.network == Network::Isolated
     }
 
-    /// Whether the data may not be served or shared; see [`Directory`].
+    /// See [`Directory::Unverified`].
     #[must_use]
     pub fn is_unverified(self) -> bool {
-        self.directory != Directory::Verified
+        self.directory == Directory::Unverified
     }
 
     /// Why the node is not ready, if it is not. Partitions that it gains later do not count: after the loss of a member
@@ -245,7 +243,6 @@ impl Condition {
         match self.join {
             _ if self.leave == Leave::Exiting => Some(Unready::Left),
             _ if self.leave == Leave::HandingOff => Some(Unready::Leaving),
-            _ if self.directory == Directory::Refused => Some(Unready::Refused),
             Join::Bootstrapping => Some(Unready::Bootstrapping),
             Join::Refused => Some(Unready::Refused),
             Join::AwaitingMembers => Some(Unready::AwaitingMembers),

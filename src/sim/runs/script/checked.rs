@@ -49,7 +49,7 @@ impl Script {
         let (mut restless, mut emptied) = (self.rest()?, Vec::new());
         for node in 0..self.world()?.hosts.len() {
             let world = self.world()?;
-            if world.hosts[node].stays_out() {
+            if world.hosts[node].has_exited_outdated && !world.hosts[node].has_process() {
                 world.lose_disk(node, true);
                 world.start(node);
                 emptied.push(format!("n{node} stayed out, and was emptied"));

@@ -39,12 +39,6 @@ impl Host {
         &self.plan.config
     }
 
-    /// Whether its process has exited or serves nothing, because its data could revive deleted keys.
-    #[must_use]
-    pub fn stays_out(&self) -> bool {
-        self.process.as_ref().map_or(self.has_exited_outdated, |it| it.node.is_outdated())
-    }
-
     /// What this machine holds under a key, if anything: the version, and the value unless removed.
     #[must_use]
     pub fn record(&self, key: &Key) -> Option<(Version, Option<Vec<u8>>)> {
