@@ -73,7 +73,7 @@ fn episodes_are_listed() {
 fn wrong_usage_is_one_line_and_exit_code_2() {
     ends_with("flame take --violet /bin/false", 2, "specify either --episode or --config");
     ends_with("flame take --violet /bin/false --episode 1 --config batch-1", 2, "specify either");
-    ends_with("flame take --violet /bin/false --episode 99", 2, "unknown episode '99'; use 1 to ");
+    ends_with("flame take --violet /bin/false --episode 99", 2, "unknown episode '99'; use one of ");
     ends_with("flame take --violet /bin/false --config fast", 2, "unknown configuration 'fast'; use one of ");
     ends_with("flame take --violet /bin/false --config batch-1 --name ../x", 2, "must be a directory name");
     let folder = Folder::new("wrong");
