@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::members::import::{self, NodeStatus, STATUS, TombstoneGaps};
+use crate::members::import::{self, NodeStatus, STATUS};
 use crate::members::paging::{Page, PageRequest, Summary};
 use crate::members::questions::{self, Copied, Listed, Request};
 use crate::members::strict::Ask;
@@ -53,15 +53,12 @@ impl Member<'_> {
         Ok(())
     }
 
-    /// The version time up to which a key that the member's complete copies lack may have been deleted. Outside caches it is
-    /// no later than the departure of a member that has not synced since, whose writes nobody else may have seen.
+    /// The version time up to which a key that the member's complete copies lack may have been deleted. It is
+    /// no later than the departure of a member that has not synced since, whose writes no other member may have seen.
     pub(super) fn forgotten_until(&mut self) -> io::Result<u64> {
         let response = self.ask(&STATUS)?;
-        let collected_until = match import::is_cache(&response) {
-            true => self.valid(TombstoneGaps::decode(&response))?.purged_until,
-            false => import::collected_until(&response),
-        };
-        Ok(collected_until.max(self.valid(NodeStatus::decode(&response))?.wiped_at))
+        let deleted_until = self.valid(import::deleted_until(&response))?;
+        Ok(deleted_until.max(self.valid(NodeStatus::decode(&response))?.wiped_at))
     }
 
     /// Visits every record in the ranges at least once. It fails unless the copies stay complete.
