@@ -2,6 +2,7 @@
 //!
 //! Invariant: the schedule depends only on the seed and the options of the run.
 
+pub mod compound;
 pub mod fault_log;
 pub mod features;
 pub(crate) mod network;
@@ -32,6 +33,10 @@ pub enum Fault {
     Crash(usize),
     /// The process shuts down cleanly.
     Stop(usize),
+    /// SIGTERM: the process hands over, and then shuts down. Time passes meanwhile.
+    Terminate(usize),
+    /// All nodes stop and start again.
+    StopAll(compound::FullStop),
     /// These machines lose power at the same moment.
     CutPower(Vec<usize>),
     /// Each disk operation of the node takes up to this much longer.
@@ -58,10 +63,16 @@ pub enum Fault {
     Move(usize, usize),
     /// The node's threads get random CPU stalls of up to this duration.
     Starve(usize, Duration),
+    /// The node's worker stands still for this long.
+    Stall(usize, Duration),
     /// Each datagram costs the node up to this much extra CPU time.
     Burden(usize, Duration),
     /// Cuts the links from the first group to the second, and also the reverse links if `true`.
     Split(Vec<usize>, Vec<usize>, bool),
+    /// Like `Split`, in place of the links that are cut now.
+    Reshape(Vec<usize>, Vec<usize>, bool),
+    /// The links from the first group to the second lose this percentage of their datagrams.
+    Lose(Vec<usize>, Vec<usize>, u64),
     /// Heals all network partitions.
     Heal,
     /// Datagrams with more payload bytes than this are dropped from the first group to the second.
@@ -119,6 +130,12 @@ impl Fault {
                     world.stop(*node);
                 }
             }
+            Self::Terminate(node) => {
+                if world.hosts[*node].has_process() {
+                    world.terminate(*node);
+                }
+            }
+            Self::StopAll(stop) => return stop.steps(world),
             Self::CutPower(nodes) => {
                 tally.power_cuts += 1;
                 let is_present = |node: &usize| world.hosts[*node].has_process();
@@ -160,6 +177,10 @@ impl Fault {
                 tally.starved += u64::from(!time.is_zero());
                 world.starve(*node, *time);
             }
+            Self::Stall(node, time) => {
+                tally.starved += 1;
+                world.stall(*node, *time);
+            }
             Self::Burden(node, time) => {
                 tally.burdened += u64::from(!time.is_zero());
                 world.burden(*node, *time);
@@ -167,6 +188,15 @@ impl Fault {
             Self::Split(some, others, both_ways) => {
                 tally.splits += 1;
                 world.partition(some, others, *both_ways);
+            }
+            Self::Reshape(some, others, both_ways) => {
+                tally.splits += 1;
+                world.reshape_partition(some, others, *both_ways);
+            }
+            Self::Lose(senders, receivers, percent) => {
+                tally.splits += u64::from(0 < *percent);
+                let changed = world.change_between(senders, receivers, &format!("loss={percent}%"));
+                changed.expect("the percentage is valid, and few changes are in force");
             }
             Self::Heal => world.heal(),
             Self::DropAbove(bytes, senders, receivers) => world.drop_above(*bytes, senders, receivers),

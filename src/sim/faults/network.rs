@@ -27,26 +27,28 @@ pub(super) fn plan_partitions(
     let mut at = from + rng.time(Duration::ZERO, Duration::from_secs(3));
     let mut first = is_long.then_some(LONG_PARTITION);
     while at < until {
-        plan.push((at, partition(nodes, rng)));
+        let (some, others, both_ways) = partition(nodes, rng);
+        plan.push((at, Fault::Split(some, others, both_ways)));
         at = at + first.take().unwrap_or_else(|| rng.time(Duration::from_millis(200), longest));
         plan.push((at, Fault::Heal));
         at = at + rng.time(Duration::from_millis(200), Duration::from_secs(4));
     }
 }
 
-fn partition(nodes: usize, rng: &mut Rng) -> Fault {
+/// Two groups, and whether both directions between them are cut.
+pub(super) fn partition(nodes: usize, rng: &mut Rng) -> (Vec<usize>, Vec<usize>, bool) {
     let (mut larger, mut smaller) = two_groups(nodes, rng);
     match rng.below(10) {
-        0 => Fault::Split(larger, smaller, false),
-        1 => Fault::Split(smaller, larger, false),
+        0 => (larger, smaller, false),
+        1 => (smaller, larger, false),
         // A deaf node sends, but receives nothing.
         2 => {
             smaller.extend(larger.drain(1..));
-            Fault::Split(smaller, larger, false)
+            (smaller, larger, false)
         }
         // A bridge node reaches both sides.
-        3 | 4 if 3 <= nodes => Fault::Split(larger.split_off(1), smaller, true),
-        _ => Fault::Split(larger, smaller, true),
+        3 | 4 if 3 <= nodes => (larger.split_off(1), smaller, true),
+        _ => (larger, smaller, true),
     }
 }
 
@@ -54,7 +56,7 @@ fn partition(nodes: usize, rng: &mut Rng) -> Fault {
 /// whether both directions are cut.
 pub(crate) fn bridged_cuts(nodes: usize, rng: &mut Rng) -> Vec<(Vec<usize>, Vec<usize>, bool)> {
     let mut ends: Vec<usize> = (0..nodes).collect();
-    (1..nodes).for_each(|last| ends.swap(last, rng.index(last + 1)));
+    super::compound::shuffle(&mut ends, rng);
     ends.pop();
     if ends.len() < 2 {
         return Vec::new();

@@ -59,6 +59,11 @@ impl Call {
         self.ended.as_ref().filter(|(_, reply)| reply.starts_with(code)).map(|(at, _)| *at)
     }
 
+    /// Whether it got a result. A lack of space is one, but a timeout or a refusal by the guard is not.
+    fn is_answered(&self) -> bool {
+        self.ended_with("SERVER_ERROR").is_none() || self.ended_with("SERVER_ERROR out of memory").is_some()
+    }
+
     fn number(&self) -> Option<(u64, Instant)> {
         Some((self.ended.as_ref()?.1.lines().nth(1)?.parse().ok()?, self.ended_with("VA")?))
     }
@@ -114,13 +119,14 @@ impl ItemLoad {
         self.calls.push(Call { kind, key, session, invoked: world.now, ended: None });
     }
 
-    /// Increments each counter and reads each item once more, through a cluster at rest.
+    /// Increments each counter through every node, and reads each item once more. The cluster is at rest.
     pub fn probe(&mut self, world: &mut World) {
         world.run_for(TTL + Duration::from_secs(1));
         let (living, first) = (world.living(), self.calls.len());
         let reads = self.stored.clone().into_iter().map(|key| (Kind::Read, key));
-        for (number, (kind, key)) in (0..COUNTERS).map(|key| (Kind::Increment, key)).chain(reads).enumerate()
-        {
+        let increments =
+            (0..COUNTERS).flat_map(|key| std::iter::repeat_n((Kind::Increment, key), living.len()));
+        for (number, (kind, key)) in increments.chain(reads).enumerate() {
             // One at a time, because a run may allow very few pending operations.
             self.start(world, living[number % living.len()], kind, key);
             while self.step(world) {
@@ -142,7 +148,7 @@ impl ItemLoad {
         };
         for call in &self.calls {
             let mut others = self.calls.iter().filter(|it| it.kind == call.kind && it.key == call.key);
-            if self.until <= call.invoked && call.ended_with("SERVER_ERROR timeout").is_some() {
+            if self.until <= call.invoked && !call.is_answered() {
                 fail("a cluster at rest answers item commands", call, call);
             }
             if let Some((number, ended)) = call.number().filter(|_| are_exact(call, call)) {
@@ -179,7 +185,7 @@ impl ItemLoad {
                 }
             }
         }
-        if self.calls.iter().filter_map(Call::number).count() <= COUNTERS
+        if !self.calls.iter().any(|call| call.invoked < self.until && call.number().is_some())
             && is_exact(Window { since: Instant::ZERO, until: Instant::FAR })
         {
             violations.push(Violation {

@@ -14,6 +14,9 @@ use violet_core::node::Node;
 const POLL_EVERY: Duration = Duration::from_millis(50);
 /// A silent peer has answered a ping this long after a heal.
 const PINGED_WITHIN: Duration = Duration::from_millis(200);
+/// A link that loses this many datagrams per million drops whole series of pings, so it counts as cut. See "Timing
+/// assumptions" in docs/internals/failure-model.md.
+const HEAVY_LOSS: u32 = 700_000;
 
 impl World {
     /// Cuts the links between two groups of nodes, in one direction or both.
@@ -24,6 +27,29 @@ impl World {
         let places = |nodes: &[usize]| nodes.iter().map(|node| Place::Node(*node)).collect::<Vec<_>>();
         self.network.cut(&places(some), &places(others), both_ways);
         self.log_partition();
+    }
+
+    /// Cuts these links in place of those that are cut. In the fault log, the earlier shape lasts until the heal.
+    pub fn reshape_partition(&mut self, some: &[usize], others: &[usize], both_ways: bool) {
+        self.write_down("heal".into());
+        self.network.links.heal();
+        self.partition(some, others, both_ways);
+    }
+
+    /// Changes the settings of the links from the senders to the receivers.
+    ///
+    /// # Errors
+    /// If `change` is invalid. The message names the invalid word and what is allowed.
+    pub fn change_between(
+        &mut self,
+        senders: &[usize],
+        receivers: &[usize],
+        change: &str,
+    ) -> Result<(), String> {
+        self.write_down(format!("between {}>{}: {change}", names(senders), names(receivers)));
+        self.network.change_between(senders, receivers, change)?;
+        self.log_partition();
+        Ok(())
     }
 
     /// Ends all partitions.
@@ -60,16 +86,21 @@ impl World {
     }
 
     /// Updates the fault log after a change of the links.
-    pub(super) fn log_partition(&mut self) {
+    pub(crate) fn log_partition(&mut self) {
         let nodes = self.hosts.len();
         let links = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-        let blocked: BTreeSet<_> =
-            links.filter(|(from, to)| self.network.is_cut(Place::Node(*from), Place::Node(*to))).collect();
+        let (mut blocked, others): (BTreeSet<_>, BTreeSet<_>) =
+            links.partition(|(from, to)| self.network.is_cut(Place::Node(*from), Place::Node(*to)));
+        let cut = blocked.len();
+        blocked.extend(others.into_iter().filter(|&(from, to)| {
+            from != to
+                && HEAVY_LOSS <= self.network.settings(Place::Node(from), Place::Node(to)).loss.average()
+        }));
         let partitions = &mut self.history.faults.partitions;
         if blocked.is_empty() {
             partitions.iter_mut().for_each(|partition| partition.healed = partition.healed.min(self.now));
         } else if partitions.last().is_none_or(|last| last.healed <= self.now || last.blocked != blocked) {
-            partitions.push(Partition::new(blocked, self.now));
+            partitions.push(Partition { is_lossy: cut < blocked.len(), ..Partition::new(blocked, self.now) });
         }
     }
 

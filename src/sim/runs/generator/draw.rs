@@ -3,6 +3,8 @@
 //! A script uses a random subset of the kinds of faults, so that it repeats those (swarm testing). A fault lasts until a later
 //! round happens to end it, which makes faults overlap.
 
+mod compound;
+
 use super::Cluster;
 use super::plan::{Hindrance, Plan, Restart, Step, Stop, Write};
 use crate::checks::oracle::Verb;
@@ -53,6 +55,8 @@ const POINTS_MAX: usize = 40;
 const COLLECTED_MS: u64 = 25_000;
 /// The share of scripts that end with a lasting cut.
 const LASTING_CUT_PERCENT: u32 = 15;
+/// The share of the others that end with a compound fault.
+const COMPOUND_PERCENT: u32 = 35;
 /// A rolling restart that keeps the digests changing.
 const LIGHT_RESTART: Restart = Restart { down_ms: 500, writes_per_second: 30 };
 /// One that gives the fallback replicas enough values to fill the receipt table.
@@ -86,10 +90,13 @@ pub(super) fn plan(options: &Options, profile: FaultProfile) -> Plan {
         let kind = drawing.pick(&kinds);
         drawing.round(kind);
     }
-    if matches!(profile, FaultProfile::Scripts | FaultProfile::Interleavings)
-        && drawing.percent(LASTING_CUT_PERCENT)
-    {
-        drawing.cut_for_long();
+    if matches!(profile, FaultProfile::Scripts | FaultProfile::Interleavings) {
+        if drawing.percent(LASTING_CUT_PERCENT) {
+            drawing.cut_for_long();
+        } else if !cluster.is_busy && drawing.percent(COMPOUND_PERCENT) {
+            let kind = drawing.pick(&compound::KINDS);
+            drawing.round(kind);
+        }
     }
     if profile == FaultProfile::Interleavings {
         drawing.add_holds();

@@ -41,6 +41,11 @@ pub(super) enum Step {
     Churn,
     Stop(usize, Stop),
     Pause(usize),
+    /// Stops a node's worker.
+    Stall {
+        node: usize,
+        ms: u64,
+    },
     /// Stops one thread.
     Hold(usize, Hold),
     /// Starts or resumes this node, or else the next one that is away.
@@ -55,6 +60,12 @@ pub(super) enum Step {
         from: Vec<usize>,
         to: Vec<usize>,
         is_one_way: bool,
+    },
+    /// Links lose most datagrams in one direction.
+    Lose {
+        from: Vec<usize>,
+        to: Vec<usize>,
+        percent: u64,
     },
     BlockTcp(usize),
     /// Ends all faults of the network.
@@ -122,6 +133,7 @@ impl Plan {
             lines: vec![self.cluster.command()],
             states: [vec![State::Up; self.cluster.nodes], vec![State::Spare]].concat(),
             is_cut: false,
+            lossy: Vec::new(),
             held_for: Duration::ZERO,
             blocked: BTreeSet::new(),
             backed_up: BTreeSet::new(),
@@ -149,7 +161,9 @@ struct Renderer<'a> {
     lines: Vec<String>,
     states: Vec<State>,
     is_cut: bool,
-    /// All holds end within this time.
+    /// The links with heavy loss, as `between` names them. They count as cut.
+    lossy: Vec<String>,
+    /// All holds and stalls end within this time.
     held_for: Duration,
     blocked: BTreeSet<usize>,
     backed_up: BTreeSet<usize>,
@@ -170,6 +184,10 @@ impl Renderer<'_> {
                 let (name, ms) = (handler.name(), time.as_millis());
                 self.lines.push(format!("hold n{node} {name} at {point} for {ms}ms"));
                 self.held_for = self.held_for.max(time);
+            }
+            Step::Stall { node, ms } => {
+                self.lines.push(format!("stall n{node} {ms}ms"));
+                self.held_for = self.held_for.max(Duration::from_millis(ms));
             }
             Step::Write { ref writes, waits } => {
                 let text = |it: &Write| format!("{} k{} via n{}", it.verb.name(), it.key, it.via);
@@ -202,6 +220,12 @@ impl Renderer<'_> {
             Step::Cut { ref from, ref to, is_one_way } => {
                 let (command, between) = if is_one_way { ("cut", '>') } else { ("partition", '|') };
                 self.lines.push(format!("{command} {}{between}{}", names(from), names(to)));
+                self.is_cut = true;
+            }
+            Step::Lose { ref from, ref to, percent } => {
+                let links = format!("{}>{}", names(from), names(to));
+                self.lines.push(format!("between {links}: loss={percent}%"));
+                self.lossy.push(links);
                 self.is_cut = true;
             }
             Step::BlockTcp(node) => {
@@ -238,11 +262,13 @@ impl Renderer<'_> {
         let may_end = |node| has_data || node != 0;
         let members = self.states.iter().filter(|it| !matches!(it, State::Spare | State::Leaving)).count();
         match *step {
-            Step::Run { .. } | Step::Return(_) | Step::Heal => true,
+            Step::Run { .. } | Step::Return(_) | Step::Lose { .. } | Step::Heal => true,
             Step::Write { ref writes, .. } => writes.iter().any(|write| self.is_up(write.via)),
-            Step::Read(node) | Step::Hold(node, _) | Step::Pause(node) | Step::BlockTcp(node) => {
-                self.is_up(node)
-            }
+            Step::Read(node)
+            | Step::Hold(node, _)
+            | Step::Stall { node, .. }
+            | Step::Pause(node)
+            | Step::BlockTcp(node) => self.is_up(node),
             Step::Churn => self.cluster.is_short(),
             Step::Stop(node, Stop::Terminate) | Step::Restart(node, _) => self.is_up(node) && may_end(node),
             Step::Stop(node, Stop::Crash | Stop::Power) => {
@@ -308,6 +334,7 @@ impl Renderer<'_> {
     }
 
     fn heal(&mut self) {
+        self.lines.extend(self.lossy.drain(..).map(|links| format!("between {links}: loss=0%")));
         self.lines.extend(std::mem::take(&mut self.is_cut).then(|| "heal".into()));
         self.lines
             .extend(std::mem::take(&mut self.blocked).iter().map(|node| format!("block-tcp n{node} no")));

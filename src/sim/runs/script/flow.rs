@@ -51,7 +51,7 @@ impl Script {
         let (ends, change) = rest.split_once(": ").ok_or(USAGE)?;
         let (from, to) = ends.split_once('>').ok_or(USAGE)?;
         let (from, to) = (self.nodes(from)?, self.nodes(to)?);
-        self.world()?.network.change_between(&from, &to, change).map(|()| Vec::new())
+        self.world()?.change_between(&from, &to, change).map(|()| Vec::new())
     }
 
     pub(super) fn await_idle(&mut self) -> Output {

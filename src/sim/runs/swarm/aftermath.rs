@@ -25,7 +25,6 @@ impl Stage {
     pub(super) fn rest(&mut self) -> Duration {
         self.mended_at = self.world.now;
         let world = &mut self.world;
-        world.heal();
         world.pass_all_sizes();
         // A scenario's network keeps its latencies, but its faults are undone and it drops no more packets.
         world.network.links.reset();
@@ -37,6 +36,7 @@ impl Stage {
             let jitter = Jitter::Uniform(Duration::from_millis(1));
             world.network.links.set_base(Settings { jitter, ..quiet() });
         }
+        world.heal();
         for node in 0..world.hosts.len() {
             world.hosts[node].starved_by = Duration::ZERO;
             world.hosts[node].burdened_by = Duration::ZERO;
@@ -98,10 +98,10 @@ impl Stage {
         self.run_attended(aftermath);
     }
 
-    /// In `everything`, a node may start with a seed that is itself isolated. The result is two clusters that log their
+    /// In `everything` or under heavy loss, a node may start with a seed that is itself isolated. The result is two clusters that log their
     /// mutual refusal, or a node that is alone. Like an operator, this restarts the others with a seed in the largest cluster.
     pub(super) fn reunite(&mut self) {
-        if self.profile != FaultProfile::Everything {
+        if self.profile != FaultProfile::Everything && !self.compound.heavy_loss {
             return;
         }
         for _ in 0..SAID_WITHIN.as_secs() {
