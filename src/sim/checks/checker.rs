@@ -45,6 +45,7 @@ use crate::world::host::Host;
 use exemptions::Exemptions;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
+use violet_base::config::{Config, MinorityItems, WhenFull, WriteRule};
 use violet_base::time::{Duration, Instant};
 
 /// A request executes at most this long after its last datagram: the nodes' timeouts plus network delay.
@@ -61,7 +62,7 @@ pub struct Model {
     pub nodes: usize,
     /// Both `write-rule` and `read-rule` are `quorum`.
     pub is_quorum: bool,
-    /// The settings of all nodes give items their guard.
+    /// The settings and releases of all nodes give items their guard.
     pub has_guard: bool,
     /// The longest RTT.
     pub round_trip: Duration,
@@ -155,6 +156,14 @@ pub struct Findings {
     pub exceptions: UsageTotals,
     /// In a strict run, how often the operator accepted a loss.
     pub recoveries: Option<usize>,
+}
+
+/// Whether these settings give items their guard in the default mode.
+#[must_use]
+pub fn guards_items(config: &Config) -> bool {
+    config.write_rule == WriteRule::AllLive
+        && config.minority_items == MinorityItems::Refuse
+        && config.when_full != WhenFull::Evict
 }
 
 /// Checks a history. The hosts only add detail to the reports.

@@ -152,8 +152,12 @@ pub struct Verdict {
 /// Checks a read against the writes of its key that have begun. `None` if it is right without any exception.
 #[must_use]
 pub fn check(writes: &[Write], read: Read, exceptions: &Exceptions<'_>) -> Option<Verdict> {
+    // The guard does not order a `load`, which writes an earlier value again.
+    let is_loaded = writes.iter().enumerate().any(|(index, write)| write.value != index);
+    let has_guard = exceptions.has_guard && !is_loaded;
     let broken_with = |allowed: &[Exception]| {
-        KeyOracle { writes, read, exceptions: &Exceptions { allowed, ..*exceptions } }.broken_claim()
+        KeyOracle { writes, read, exceptions: &Exceptions { has_guard, allowed, ..*exceptions } }
+            .broken_claim()
     };
     let claim = broken_with(&[])?;
     if let Some(claim) = broken_with(exceptions.allowed) {

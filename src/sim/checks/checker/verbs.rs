@@ -121,6 +121,9 @@ impl KeyChecker<'_> {
         if self.history.is_strict {
             return None;
         }
+        if self.history.are_items_exact && self.is_guarded(round) {
+            return self.limit_of_guard(round);
+        }
         let is_out = |node: &usize| self.exemptions.is_out(*node, *window);
         let is_unavailable = |it: &Copies| {
             let mut informed = it.replicas.iter().filter(|node| it.holders.contains(node));
@@ -156,11 +159,20 @@ impl KeyChecker<'_> {
         self.exemptions.of_division(*window).or(faults.next())
     }
 
+    /// Apart from lost copies, only these faults excuse a guarded item.
+    fn limit_of_guard(&self, round: &Round) -> Option<Exemption> {
+        let is_separate = self.history.faults.separate_quorums().any(|it| it.overlaps(round.window));
+        let is_frozen =
+            round.before.replicas.iter().any(|node| self.exemptions.is_unaware(*node, round.window));
+        is_separate.then_some(Exemption::SeparateClusters).or(is_frozen.then_some(Exemption::VmPause))
+    }
+
     /// Whether the guard keeps a round right through network partitions, cut links and paused coordinators.
     fn is_guarded(&self, round: &Round) -> bool {
         self.model.has_guard
             && self.key.kind != Kind::Siblings
-            && 3 <= round.before.members.min(round.after.members)
-            && !self.history.faults.defeats_guard(round.window, self.model.nodes)
+            && (self.history.are_items_exact
+                || (3 <= round.before.members.min(round.after.members)
+                    && !self.history.faults.defeats_guard(round.window, self.model.nodes)))
     }
 }

@@ -3,14 +3,15 @@
 use super::*;
 use crate::faults::fault_log::{FaultLog, OutageKind, Partition};
 use Verb::{Delete, Expire, Set};
-use violet_base::config::{Config, WhenFull};
+use violet_base::config::{Config, MinorityItems, WhenFull};
 
 fn at(second: u64) -> Instant {
     BEGIN + Duration::from_secs(second)
 }
 
+/// Settings without the item guard.
 fn config(memory_mib: u64) -> Config {
-    Config { memory_mib, ..Config::default() }
+    Config { memory_mib, minority_items: MinorityItems::Serve, ..Config::default() }
 }
 
 /// These nodes are down from second 20 to second 50.
@@ -53,7 +54,12 @@ fn verdict_on(
     // The read follows the writes of its second.
     let now = at(second) + Duration::from_nanos(1);
     let read = Read { via: 0, window: Window::at(now), found, is_final: 100 <= second };
-    let verdict = check(writes, read, &Exceptions { config, faults, nodes: 3, now, allowed: Exception::ALL });
+    let has_guard = crate::checks::checker::guards_items(config);
+    let verdict = check(
+        writes,
+        read,
+        &Exceptions { config, faults, nodes: 3, has_guard, now, allowed: Exception::ALL },
+    );
     verdict.map_or("", |it| it.used.first().map_or(it.claim, |used| used.name()))
 }
 
@@ -158,6 +164,21 @@ fn a_network_partition_excuses_a_stale_read_and_one_repeated_ttl() {
     assert_eq!(claim_of(&config, &crashes(2), &writes, (32, Some(1))), NO_EXPIRED_ITEM);
     assert_eq!(claim_of(&config, &split, &writes, (32, Some(1))), "other-side");
     assert_eq!(claim_of(&config, &split, &writes, (34, Some(1))), NO_EXPIRED_ITEM);
+}
+
+#[test]
+fn the_guard_leaves_no_stale_read_unless_the_last_copy_is_given_up() {
+    let (mut split, mut forgotten) = (FaultLog::default(), crashes(3));
+    split.partitions.push(Partition::new([(0, 1)].into(), at(20)));
+    forgotten.note_disk_loss(2, at(30));
+    for (faults, unguarded, guarded) in [
+        (&split, "other-side", REGULAR),
+        (&crashes(3), "copies-unavailable", REGULAR),
+        (&forgotten, "copies-unavailable", "copies-lost"),
+    ] {
+        let claim = |config| claim_of(&config, faults, &[(10, Set), (15, Set)], (51, Some(0)));
+        assert_eq!((claim(config(512)), claim(Config::default())), (unguarded, guarded));
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::{REST_WITHIN, Stage};
 use crate::checks::checker::EFFECT_WITHIN;
 use crate::checks::history::Action;
-use crate::faults::fault_log::{OutageKind, Strain, Window};
+use crate::faults::fault_log::Window;
 use crate::faults::features::Verb;
 use crate::load::item_load::ItemLoad;
 use crate::load::verbs::VerbLoad;
@@ -77,22 +77,8 @@ impl Stage {
         let mut inexact: Vec<Window> =
             history.recoveries.iter().map(|&at| Window { since: at, until: at }).collect();
         if !self.is_strict() {
-            // With the guard, a pause or a network partition counts only beside a fault that can lose or hide copies.
-            let is_guarded = self.has_guard() && 3 <= self.first;
-            let is_harmless =
-                |window: Window| is_guarded && !faults.defeats_guard(window, self.world.hosts.len());
-            let partitions = faults.partitions.iter().map(|it| it.until(it.recovered));
-            inexact.extend(
-                faults.failovers().map(|(_, window)| window).chain(partitions).filter(|it| !is_harmless(*it)),
-            );
-            let outages = faults.outages.iter().filter(|it| it.kind != OutageKind::Paused);
-            inexact.extend(
-                outages
-                    .filter(|it| !faults.planned.contains(&(it.node, it.window.since)))
-                    .map(|it| it.window),
-            );
-            inexact.extend(faults.strained(&[Strain::Short]).map(|(_, window)| window));
-            inexact.extend(faults.separate_clusters.iter().copied());
+            let is_guarded = self.has_guard() && history.are_items_exact;
+            inexact.extend(if is_guarded { self.limits_of_guard() } else { self.limits_without_guard() });
             // The replicas differ until the key is written again.
             let wipes = history.ops.iter().filter(|op| matches!(op.action, Action::Wipe { .. }));
             inexact.extend(wipes.map(|op| Window { since: op.invoked, until: Instant::FAR }));

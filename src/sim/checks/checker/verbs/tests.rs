@@ -48,7 +48,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
     let model = Model {
         nodes: 2,
         is_quorum: false,
-        has_guard: false,
+        has_guard: history.are_items_exact,
         round_trip: Duration::ZERO,
         isolation_noticed_after: SECOND,
         recovered_by: Instant::FAR,
@@ -163,6 +163,21 @@ fn a_pause_excuses_two_coordinators_and_a_crash_does_not() {
     assert!(!passes(OutageKind::Down, Strain::Suspected, 2));
     assert!(passes(OutageKind::Paused, Strain::Suspected, 2));
     assert!(!passes(OutageKind::Paused, Strain::Suspected, 1), "both coordinators have the first increment");
+}
+
+#[test]
+fn unavailable_copies_and_one_empty_node_excuse_no_guarded_item() {
+    let claim = |has_guard, restarts| {
+        let mut history = History::default();
+        history.are_items_exact = has_guard;
+        for node in 0..2 {
+            history.faults.begin_outage(node, OutageKind::Down, BEGIN + SECOND);
+        }
+        (0..restarts).for_each(|node| history.faults.end_outage(node, BEGIN + 2 * SECOND));
+        history.faults.separate_clusters.push(Window { since: BEGIN + 2 * SECOND, until: Instant::FAR });
+        claim_of(&history, Kind::Lasting, &[(0, Set(None), Done), (2_000, Get, Missing)])
+    };
+    assert_eq!([claim(false, 0), claim(true, 0), claim(true, 1), claim(true, 2)], ["", ATOMIC, ATOMIC, ""]);
 }
 
 #[test]
