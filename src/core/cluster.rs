@@ -13,11 +13,13 @@ pub mod link;
 pub mod liveness;
 pub mod majority;
 pub mod membership;
+pub mod paxos;
 pub mod peer;
 pub mod placement;
 mod reachability;
 pub mod tables;
 mod turn;
+pub mod voters;
 
 use addresses::Addresses;
 use layout::{Layout, Layouts};

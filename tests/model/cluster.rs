@@ -1,4 +1,9 @@
-//! Stands in for the server's `cluster` module, of which `chains.rs` needs a few names. A model has one partition.
+//! Stands in for the server's `cluster` module: its own Paxos, and a few names that `chains.rs` needs. A model has one
+//! partition.
+
+#[allow(dead_code, reason = "the models do not need all that the drivers do")]
+#[path = "../../src/core/cluster/paxos.rs"]
+pub mod paxos;
 
 /// As in the server. No model comes near it.
 pub const REPLICAS_MAX: usize = 7;

@@ -1,4 +1,4 @@
-//! What both models are built from: processes, a founding, and values that many states share.
+//! What strict mode's models are built from: processes, a founding, and values that many states share.
 
 use crate::strict::chains::{Change, Founding, Id, Process};
 use std::hash::{DefaultHasher, Hash, Hasher};

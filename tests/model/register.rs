@@ -4,10 +4,10 @@
 //! Leader election and the delays before voting are left out, since safety must not depend on them: a proposer may begin an
 //! attempt at any time. A vote and its fsync are one step, because a crash between them equals a lost request.
 
+use crate::cluster::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
 use crate::common::{Network, Shared, first_process, founding, next_process};
 use crate::sorted::VecSet;
 use crate::strict::chains::{Chains, Change, Epoch, Id, Process, Update};
-use crate::strict::paxos::{Acceptor, Ask, Ballot, Proposer, Step, Vote};
 use stateright::{Model, Property};
 
 /// The limits of one search.
@@ -68,10 +68,10 @@ pub struct State {
 struct Node {
     process: Process,
     chains: Option<Shared<Chains>>,
-    acceptor: Acceptor,
+    acceptor: Acceptor<Change>,
     /// The last fsynced `chains` and `acceptor`.
-    stored: (Option<Shared<Chains>>, Acceptor),
-    proposer: Option<Proposer>,
+    stored: (Option<Shared<Chains>>, Acceptor<Change>),
+    proposer: Option<Proposer<Change>>,
     round: u64,
 }
 
@@ -85,11 +85,12 @@ pub struct Message {
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 enum Body {
-    Ask(Ask),
-    Vote(Vote),
+    Ask(Ask<Change>),
+    Vote(Vote<Change>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "most actions are deliveries")]
 pub enum Action {
     /// A proposer gives up its attempt, if it has one, and begins another.
     Begin(Id),
@@ -220,7 +221,7 @@ impl RegisterModel {
     }
 
     /// `Strict::on_ask`.
-    fn on_ask(&self, state: &State, (from, to): (Id, Id), epoch: Epoch, ask: &Ask) -> Option<State> {
+    fn on_ask(&self, state: &State, (from, to): (Id, Id), epoch: Epoch, ask: &Ask<Change>) -> Option<State> {
         let node = state.node(to);
         let is_voter = node.chains.as_ref().is_none_or(|chains| chains.votes(to, &node.process));
         let may_vote = is_voter || self.has(Mutation::LostDirectoryVotes);
@@ -247,7 +248,13 @@ impl RegisterModel {
     }
 
     /// `Strict::on_vote` and `on_decided`.
-    fn on_vote(&self, state: &State, (from, to): (Id, Id), epoch: Epoch, vote: Vote) -> Option<State> {
+    fn on_vote(
+        &self,
+        state: &State,
+        (from, to): (Id, Id),
+        epoch: Epoch,
+        vote: Vote<Change>,
+    ) -> Option<State> {
         let mut node =
             Some(state.node(to)).filter(|it| epoch == it.epoch() && it.proposer.is_some())?.clone();
         match node.proposer.as_mut()?.on_vote(from, vote) {
@@ -317,7 +324,7 @@ impl Node {
     }
 
     /// Whether a vote would change the running attempt.
-    fn counts(&self, from: Id, epoch: Epoch, vote: &Vote) -> bool {
+    fn counts(&self, from: Id, epoch: Epoch, vote: &Vote<Change>) -> bool {
         let Some(before) = self.proposer.as_ref().filter(|_| epoch == self.epoch()) else { return false };
         let mut after = before.clone();
         after.on_vote(from, vote.clone()) != Step::Wait || after != *before

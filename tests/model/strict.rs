@@ -10,5 +10,3 @@ pub mod chains;
 pub mod compare;
 #[path = "../../src/core/requests/strict/logs.rs"]
 pub mod logs;
-#[path = "../../src/core/requests/strict/paxos.rs"]
-pub mod paxos;

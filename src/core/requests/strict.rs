@@ -8,7 +8,7 @@
 //! | `Published`, `Wakeups`, `Outbound` | `published`, `wakeups`, `bundles` | [`chains`] |
 //! | `SpaceMonitor`, `Dedup` | `space_monitor`, `retries` | `space`, [`completions`], `sessions`, `pacing` |
 //! | `LocalCopy` | `local_copy` | [`chain_state`] |
-//! | `Consensus` | `register` | [`paxos`], [`detector`], `leader`, [`compare`] |
+//! | `Consensus` | `register` | [`paxos`](crate::cluster::paxos), [`detector`], `leader`, [`compare`] |
 //! | `LogMaster`, `BackupNode`, `LogController` | `log_master`, `backup_node`, `log_controller` | [`ramcloud`], [`logs`], [`violet_store::backup`] |
 //! | `Replication` | `replication` | [`chain_state`] |
 //! | `ChainHead`, `Newcomer` | `head`, `newcomer` | [`target`] |
@@ -35,7 +35,6 @@ pub mod logs;
 pub mod message;
 mod newcomer;
 mod pacing;
-pub mod paxos;
 mod published;
 pub mod ramcloud;
 mod read_group;

@@ -4,7 +4,7 @@ use super::chains::{Chains, Change, Founding, Id, Process, Proposal, Update};
 use super::detector::{Detector, Heartbeat};
 use super::leader::{choose_voters, review_members};
 use super::message::{Body, Command, ControlMessage, Effect, Request, Write};
-use super::paxos::{Acceptor, Ask, Ballot, Proposer, Step};
+use crate::cluster::paxos::{Acceptor, Ask, Ballot, Proposer, Step};
 use crate::requests::op::{ReplyRoute, ReplyTo, Requester};
 use expect_test::expect;
 use violet_base::ids::{MemberId, OwnAddress, Version};
