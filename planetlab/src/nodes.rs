@@ -268,7 +268,14 @@ impl Plan {
         // A host whose name does not resolve is omitted here, so that the others can start. Its own start reports the
         // error.
         let members: Vec<String> = whole.hosts.iter().filter_map(member).collect();
-        Self::new(inventory, &members, Given::of(matches, action)?, matches)
+        let (selected, is_start) = (inventory.hosts.len(), matches!(action, Action::Start));
+        let mut plan = Self::new(inventory, &members, Given::of(matches, action)?, matches)?;
+        // Half of the seed list or less would refuse items.
+        let is_unset = plan.settings.iter().all(|(name, _)| name != "bootstrap-expect");
+        if is_start && is_unset && (2..=members.len() / 2).contains(&selected) {
+            plan.settings.push(("bootstrap-expect".into(), (selected / 2 + 1).to_string()));
+        }
+        Ok(plan)
     }
 
     fn new(inventory: Inventory, members: &[String], given: Given, matches: &ArgMatches) -> Result<Self> {

@@ -11,7 +11,6 @@ pub mod isolation;
 pub mod layout;
 pub mod link;
 pub mod liveness;
-pub mod majority;
 pub mod membership;
 pub mod paxos;
 pub mod peer;

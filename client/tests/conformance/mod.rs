@@ -151,6 +151,8 @@ fn start_at(port: u16, name: &str, nodes: u16, flags: Flags) -> Cluster {
     command
         .args(["cluster", "--nodes", &nodes.to_string(), "--port", &port.to_string(), "--dir"])
         .arg(&folder);
+    // A case kills one of two nodes. By default the survivor refuses items unless it has the lower ID.
+    command.args((nodes == 2).then_some("--set=minority-items=serve"));
     let mut cluster =
         Program::spawn(command.arg(format!("--set=client-key-file={}", key_file.display())).args(flags));
     while !cluster.line().ends_with("Ctrl-C stops it") {}

@@ -44,6 +44,16 @@ impl PartitionSet {
         self.0.truncate(self.0.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     }
 
+    /// The partitions that are in both sets.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        let mut only_here = self.clone();
+        only_here.remove_all(other);
+        let mut both = self.clone();
+        both.remove_all(&only_here);
+        both
+    }
+
     /// Its partitions in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         // In a large cluster most bytes are zero.

@@ -88,7 +88,6 @@ fn a_moved_sole_member_keeps_its_id_only_if_a_member_knows_it() {
         let (boot, mut state, mut sends) = (boot(vec![seed]), PersistedState::default(), Vec::new());
         state.me = former.id;
         state.identity = Some(StoredIdentity {
-            counted: None,
             me: former.into(),
             directory: 1,
             mode,

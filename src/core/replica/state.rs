@@ -116,7 +116,7 @@ impl ReplicaStates {
     #[must_use]
     pub fn new(partitions: u16, fence_after: Duration, now: Instant) -> Self {
         Self {
-            guard: guard::Guard::default(),
+            guard: guard::Guard::new(partitions),
             condition: Condition::START.into(),
             syncing: (0..partitions).map(|_| Condition::START.fence.into()).collect(),
             fenced_at: now.as_nanos().into(),
@@ -365,7 +365,7 @@ impl ReplicaStates {
         self.history.lock().orphans.contains(&partition)
     }
 
-    /// The last time at which this process served all its partitions without being outnumbered.
+    /// The last time at which this process served all its partitions without being isolated.
     #[must_use]
     pub fn served_until(&self) -> Instant {
         self.history.lock().served_until

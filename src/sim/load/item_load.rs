@@ -1,7 +1,8 @@
 //! The load of `violet sim --items`: memcached clients that increment counters, write expiring and large values, and read them.
 //!
 //! While no data is lost, strict mode must count each acknowledged increment once and in real-time order, and an expired
-//! item must stay absent. The default mode must do the same between faults, and through planned changes.
+//! item must stay absent. The default mode must do the same within the limits of the guard, and without the guard
+//! between faults and through planned changes.
 //!
 //! Wipeouts, flushes and evictions count as faults here. Nothing may expire early, and every item must expire in the
 //! end. Expiry is checked until a clock is moved or frozen.
@@ -137,8 +138,14 @@ impl ItemLoad {
     }
 
     /// Checks the history. `is_exact` says whether a time has the promise of atomicity. No clock was moved before `steady_until`.
+    /// With `may_refuse`, only the commands at rest must be answered.
     #[must_use]
-    pub fn check(&self, is_exact: impl Fn(Window) -> bool, steady_until: Instant) -> Vec<Violation> {
+    pub fn check(
+        &self,
+        is_exact: impl Fn(Window) -> bool,
+        steady_until: Instant,
+        may_refuse: bool,
+    ) -> Vec<Violation> {
         let are_exact = |a: &Call, b: &Call| {
             is_exact(Window { since: a.invoked.min(b.invoked), until: a.ended_at().max(b.ended_at()) })
         };
@@ -185,7 +192,8 @@ impl ItemLoad {
                 }
             }
         }
-        if !self.calls.iter().any(|call| call.invoked < self.until && call.number().is_some())
+        if !may_refuse
+            && !self.calls.iter().any(|call| call.invoked < self.until && call.number().is_some())
             && is_exact(Window { since: Instant::ZERO, until: Instant::FAR })
         {
             violations.push(Violation {

@@ -38,6 +38,7 @@ impl Load {
         let mut world = World::new(1, plans.collect(), 4, links).with_geometry(Geometry::SMALL);
         (0..4).for_each(|node| world.start(node));
         world.run_for(Duration::from_secs(15));
+        world.found_configuration();
         Self { world, sessions: [None; _], numbers: <_>::default(), longest: Duration::ZERO }
     }
 

@@ -219,6 +219,8 @@ fn a_stalled_replica_revives_no_deleted_key() {
 fn a_stall_makes_no_peer_seem_unreachable() {
     check(
         "nodes 3 delay=80ms
+        mc n0 mg first
+        run 2s
         hold k.0 request at $POINT for 3s
         mc-send k.0 set @k 0 0 1; v
         run 1ms

@@ -62,7 +62,7 @@ fn a_full_cache_keeps_what_is_read_and_converges() {
 #[test]
 fn flushes_beyond_the_limit_are_shed_and_retried() {
     let (start, flush) =
-        ("nodes 3 memcached-flush=on\nbad n1 delay=40ms\nrun 2s\n", "mc-send n0 flush_all\n");
+        ("nodes 3 memcached-flush=on\nmc n0 mg first\nbad n1 delay=40ms\nrun 2s\n", "mc-send n0 flush_all\n");
     let count = "run 10ms\ncount shed_pending\n";
     let played = play(&format!("{start}{}{count}{flush}{count}mc-await", flush.repeat(64))).unwrap();
     let end = format!("{count}  0\n{flush}{count}  1\nmc-await\n{}", "  OK\n".repeat(65));
@@ -71,7 +71,7 @@ fn flushes_beyond_the_limit_are_shed_and_retried() {
 
 #[test]
 fn a_flush_that_waits_too_long_is_dropped_and_retried() {
-    let script = "nodes 3 memcached-flush=on suspect-after-ms=5000\npause n1\nmc-send n0 flush_all\n\
+    let script = "nodes 3 memcached-flush=on suspect-after-ms=5000\nmc n0 mg first\n  EN\npause n1\nmc-send n0 flush_all\n\
         run 1900ms\ncount dropped_unavailable\n  0\nrun 500ms\ncount dropped_unavailable\n  1\nresume n1\nmc-await\n  OK\n";
     assert_eq!(play(script).unwrap(), script);
 }

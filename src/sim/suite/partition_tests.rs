@@ -165,7 +165,7 @@ fn fault_of(case: Case, bugs: Bugs) -> Option<String> {
     let Case { nodes, direction, is_loaded, round_trip_ms, length_ms } = case;
     let delay = if round_trip_ms == 0 { String::new() } else { format!("delay={}ms", round_trip_ms / 2) };
     let load = if is_loaded { "steady-writes 200/s for 6s" } else { "" };
-    let start = format!("nodes {nodes} seed={length_ms} {delay}\nrun 3s\n{load}");
+    let start = format!("nodes {nodes} seed={length_ms} {delay}\nrun 1s\nmc n0 mg first\nrun 2s\n{load}");
     let world =
         script::run(&start, bugs, false).expect("the script is valid").world.expect("it starts a cluster");
     let (mut run, all) = (Run { world, calls: Vec::new(), open: Vec::new() }, Vec::from_iter(0..nodes));
@@ -263,15 +263,21 @@ fn a_write_that_does_not_wait_for_the_minority_is_caught() {
 
 #[test]
 fn a_minority_that_does_not_catch_up_is_caught() {
-    let bugs = Bugs { minorities_are_not_fenced: true, ..Bugs::default() };
+    let bugs = Bugs { copies_are_not_compared: true, ..Bugs::default() };
     assert_ne!(faults_of(&[3, 4], &[0], &[1_300, 2_000], bugs), [""; 0]);
 }
 
 #[test]
-fn an_item_that_is_denied_while_its_replicas_are_away_is_caught() {
-    let scenario = include_str!("../scenarios/guard_orphans.txt");
-    let played = script::play_with(scenario, Bugs { orphans_prove_absence: true, ..Bugs::default() });
-    assert!(played.expect("the script is valid").contains("mc d add @k 0 0 1; x\n  STORED"));
+fn a_copy_that_answers_while_the_last_current_one_is_away_is_caught() {
+    let scenario = include_str!("../scenarios/guard_absent.txt");
+    let played = script::play_with(scenario, Bugs { absent_members_are_ignored: true, ..Bugs::default() });
+    assert!(played.expect("the script is valid").contains("mc b mg @k v\n  VA 1; 0"));
+}
+
+#[test]
+fn a_voter_that_does_not_wait_for_a_lease_is_caught() {
+    let bugs = Bugs { voters_ignore_leases: true, ..Bugs::default() };
+    assert_ne!(faults_of(&[3], &[0], &[900, 1_300], bugs), [""; 0]);
 }
 
 fn check_every_length(round_trip_ms: u64) {

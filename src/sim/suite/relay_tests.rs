@@ -39,7 +39,7 @@ fn lasting_cuts_break_no_guarantee() {
 fn the_checkers_find_a_cut_without_a_relay() {
     let bugs = Bugs { links_are_not_relayed: true, ..Bugs::default() };
     let broken = (1..10).flat_map(|seed| swarm::run(&Options { bugs, ..cuts(seed, 3) }).findings.violations);
-    let mut unbroken = vec!["reads are regular", "each increment counts once", "item commands are atomic"];
+    let mut unbroken = vec!["reads are regular", "each increment counts once"];
     let is_found = broken.into_iter().any(|violation| {
         unbroken.retain(|claim| *claim != violation.claim);
         unbroken.is_empty()

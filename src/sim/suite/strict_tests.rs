@@ -19,7 +19,6 @@ pub(super) fn options(seed: u64, profile: FaultProfile) -> Options {
         consistency: Consistency::Strict,
         backups: 0,
         has_items: false,
-        are_items_exact: false,
         draw: Draw::Plain,
         timeline: None,
         trouble,

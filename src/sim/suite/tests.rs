@@ -22,7 +22,6 @@ pub(super) fn options(seed: u64, profile: Option<FaultProfile>) -> Options {
         consistency: Consistency::Available,
         backups: 0,
         has_items: false,
-        are_items_exact: false,
         draw: Draw::Plain,
         timeline: None,
         trouble: Duration::from_secs(6),

@@ -43,6 +43,18 @@ impl World {
         self.open_session(node, connection, commands)
     }
 
+    /// Has the cluster found the item guard's configuration, by reading a missing item.
+    pub fn found_configuration(&mut self) {
+        let (session, until) = (self.send_memcached(0, b"mg first\r\n"), self.now + Duration::from_secs(10));
+        while self.now < until
+            && (!self.sessions[session].is_closed || self.hosts.iter().any(Host::is_rejoining))
+        {
+            self.run_for(Duration::from_millis(10));
+        }
+        // The other founders end their surveys.
+        self.run_for(Duration::from_millis(500));
+    }
+
     /// Opens a client stream to `node`, sends `requests`, and returns the session's index. The nonce is all zeros.
     pub fn send_stream(&mut self, node: usize, requests: &[u8]) -> usize {
         let host = &self.hosts[node];

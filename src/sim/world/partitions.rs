@@ -89,18 +89,17 @@ impl World {
     pub(crate) fn log_partition(&mut self) {
         let nodes = self.hosts.len();
         let links = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-        let (mut blocked, others): (BTreeSet<_>, BTreeSet<_>) =
-            links.partition(|(from, to)| self.network.is_cut(Place::Node(*from), Place::Node(*to)));
-        let cut = blocked.len();
-        blocked.extend(others.into_iter().filter(|&(from, to)| {
-            from != to
-                && HEAVY_LOSS <= self.network.settings(Place::Node(from), Place::Node(to)).loss.average()
-        }));
+        let is_blocked = |&(from, to): &(usize, usize)| {
+            let (from, to) = (Place::Node(from), Place::Node(to));
+            self.network.is_cut(from, to)
+                || (from != to && HEAVY_LOSS <= self.network.settings(from, to).loss.average())
+        };
+        let blocked: BTreeSet<_> = links.filter(is_blocked).collect();
         let partitions = &mut self.history.faults.partitions;
         if blocked.is_empty() {
             partitions.iter_mut().for_each(|partition| partition.healed = partition.healed.min(self.now));
         } else if partitions.last().is_none_or(|last| last.healed <= self.now || last.blocked != blocked) {
-            partitions.push(Partition { is_lossy: cut < blocked.len(), ..Partition::new(blocked, self.now) });
+            partitions.push(Partition::new(blocked, self.now));
         }
     }
 
@@ -155,7 +154,7 @@ impl World {
                     && (node.states().condition().is_serving() || 0 < node.replica().usage().keys)
             })
         };
-        let are_separate = !(faults.outages.is_empty() && faults.partitions.is_empty())
+        let are_separate = faults.has_absences()
             && running().any(|(_, node)| {
                 !node.replica().journal.keeps_data()
                     && sources().any(|(_, peer)| peer.me() != node.me() && is_unknown(node, peer))

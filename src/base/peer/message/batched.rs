@@ -37,6 +37,8 @@ pub struct ReadEntry {
     pub place: u8,
     /// Whether the replica should return the value. If not, it only confirms a miss.
     pub wants_value: bool,
+    /// Whether it is known to be no item command. That needs frame version 13.
+    pub is_plain: bool,
     /// The key.
     pub key: Key,
 }
@@ -120,7 +122,7 @@ impl ReadEntry {
     /// Appends the entry.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend([self.place + 1, self.wants_value.into()]);
+        out.extend([self.place + 1, u8::from(self.wants_value) | u8::from(self.is_plain) << 1]);
         push_key(out, &self.key);
     }
 
@@ -128,7 +130,8 @@ impl ReadEntry {
     #[inline]
     pub fn decode_all(bytes: &[u8]) -> impl Iterator<Item = Self> {
         decode_all(bytes, |place, reader| {
-            Some(Self { place, wants_value: reader.flag()?, key: reader.key()? })
+            let flags = reader.u8().filter(|flags| *flags < 4)?;
+            Some(Self { place, wants_value: flags & 1 != 0, is_plain: flags & 2 != 0, key: reader.key()? })
         })
     }
 }

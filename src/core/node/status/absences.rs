@@ -13,12 +13,9 @@ const REMEDY: &str =
 impl StatusReporter {
     /// Why this node refuses items, if it does.
     pub(super) fn minority_cause(&self) -> Option<String> {
-        let (cause, members) = match self.states.guard.refusal()? {
-            Refusal::Outnumbered(members) => ("no majority without", members),
-            Refusal::StartedWithout(members) => ("newer data may be on", members),
-            Refusal::SeedsUnheard(members) => ("no answer from the seeds", members),
-            Refusal::JoinedMinority(members) => ("joined the outnumbered", members),
-            Refusal::Rejoining => return None,
+        let (cause, members) = match self.states.guard.standing(|it| it.refusal.clone())? {
+            Refusal::NoQuorum(members) | Refusal::Outnumbered(members) => ("no majority without", members),
+            Refusal::NoFounders(members) => ("no answer from the seeds", members),
         };
         Some(format!("{cause} {}", self.names_of(members)?))
     }

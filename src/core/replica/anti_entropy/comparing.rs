@@ -34,7 +34,7 @@ impl State {
                 && messages < local.replica.journal.limits().compares_per_tick
                 && (partner.is_responsive(turn, index) || local.link.may_ask(turn, index, Topic::Compare))
             {
-                let asked = partner.send_compare(local, turn, index, &skipped);
+                let asked = partner.send_compare(local, turn, index, &skipped, self.required.is_empty());
                 messages += usize::from(0 < asked);
                 if asked < local.replica.journal.limits().roots_per_message {
                     let earliest = partner.items.values().map(|item| item.due).min();
@@ -86,9 +86,10 @@ impl Partner {
         turn: &mut Turn<'_>,
         index: u16,
         skipped: &VecSet<u16>,
+        may_summarize: bool,
     ) -> usize {
         let takes = self.takes(turn, index);
-        if self.send_summary(local, turn, index, takes) {
+        if may_summarize && self.send_summary(local, turn, index, takes) {
             return 1;
         }
         let mut roots = Vec::new();

@@ -76,6 +76,11 @@ impl ReplicaStates {
         Instant::from_nanos(self.heartbeats.turns_valid_from.load(Ordering::Acquire))
     }
 
+    /// Expires the turns that began before now.
+    pub fn expire_turns(&self, now: Instant) {
+        self.heartbeats.expire_turns_before(now);
+    }
+
     /// The end of the last gap in a heartbeat, or the start. What a datagram has waited before then is no queueing delay.
     #[must_use]
     #[inline]
@@ -129,6 +134,7 @@ impl ReplicaStates {
         let mut history = self.history.lock();
         let is_new = history.resumed_at <= heard_at;
         if is_new {
+            self.guard.suspend(now);
             self.fence_locked(&mut history, now, SyncReason::Pause, heard_at);
         }
         is_new

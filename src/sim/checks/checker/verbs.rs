@@ -121,7 +121,7 @@ impl KeyChecker<'_> {
         if self.history.is_strict {
             return None;
         }
-        if self.history.are_items_exact && self.is_guarded(round) {
+        if self.is_guarded() {
             return self.limit_of_guard(round);
         }
         let is_out = |node: &usize| self.exemptions.is_out(*node, *window);
@@ -149,14 +149,8 @@ impl KeyChecker<'_> {
                 Exemption::TwoCoordinators,
             ),
         ];
-        let mut faults = faults.into_iter().filter_map(|(applies, exemption)| applies.then_some(exemption));
-        if self.is_guarded(round) {
-            return self
-                .exemptions
-                .of_separation(*window)
-                .or(faults.find(|it| *it != Exemption::TwoCoordinators));
-        }
-        self.exemptions.of_division(*window).or(faults.next())
+        let first = faults.into_iter().find_map(|(applies, exemption)| applies.then_some(exemption));
+        self.exemptions.of_division(*window).or(first)
     }
 
     /// Apart from lost copies, only these faults excuse a guarded item.
@@ -167,12 +161,8 @@ impl KeyChecker<'_> {
         is_separate.then_some(Exemption::SeparateClusters).or(is_frozen.then_some(Exemption::VmPause))
     }
 
-    /// Whether the guard keeps a round right through network partitions, cut links and paused coordinators.
-    fn is_guarded(&self, round: &Round) -> bool {
-        self.model.has_guard
-            && self.key.kind != Kind::Siblings
-            && (self.history.are_items_exact
-                || (3 <= round.before.members.min(round.after.members)
-                    && !self.history.faults.defeats_guard(round.window, self.model.nodes)))
+    /// Whether the guard keeps the key right through network partitions, pauses and absent replicas.
+    fn is_guarded(&self) -> bool {
+        self.model.has_guard && self.key.kind != Kind::Siblings
     }
 }

@@ -182,6 +182,22 @@ fn the_guard_leaves_no_stale_read_unless_the_last_copy_is_given_up() {
 }
 
 #[test]
+fn the_guard_may_refuse_only_while_half_of_the_members_are_away() {
+    for (nodes, down, has_returned, may_refuse) in
+        [(2, 1, false, true), (3, 1, false, false), (3, 2, false, true), (3, 2, true, false)]
+    {
+        let (config, mut faults) = (&Config::default(), FaultLog::default());
+        (0..down).for_each(|node| faults.begin_outage(node, OutageKind::Down, at(20)));
+        (0..down).filter(|_| has_returned).for_each(|node| faults.end_outage(node, at(50)));
+        let (faults, now, allowed) = (&faults, at(60), Exception::ALL);
+        assert_eq!(
+            Exceptions { config, faults, nodes, has_guard: true, now, allowed }.may_refuse(),
+            may_refuse
+        );
+    }
+}
+
+#[test]
 fn a_value_counts_as_stored_when_a_read_in_a_cache_refreshes_it() {
     let faults = long_absence();
     for (when_full, hit, claim) in [

@@ -154,8 +154,6 @@ pub struct Copies {
     pub replicas: Vec<usize>,
     /// Its current or former replicas that are neither syncing nor ejected.
     pub serving: Vec<usize>,
-    /// How many of the cluster's machines have a process.
-    pub members: usize,
 }
 
 impl KeyHistory {
@@ -237,14 +235,13 @@ impl Copies {
         let versions: Vec<_> = hosts.iter().map(|host| host.version_of(key)).collect();
         let version = versions.iter().copied().max().flatten();
         let members = hosts.iter().filter(|host| host.process.is_some() && !host.is_foreign);
-        let informed = members.clone().min_by_key(|host| (host.state != State::Up, !host.is_serving()));
+        let informed = members.min_by_key(|host| (host.state != State::Up, !host.is_serving()));
         let (list, count) = informed.map(|host| host.preference_list(key)).unwrap_or_default();
         Self {
             version,
             holders: (0..hosts.len()).filter(|node| versions[*node] == version).collect(),
             replicas: list[..count].iter().filter_map(|address| Host::at(hosts, *address)).collect(),
             serving: (0..hosts.len()).filter(|node| hosts[*node].serves(key)).collect(),
-            members: members.count(),
         }
     }
 }

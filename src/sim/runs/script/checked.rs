@@ -67,7 +67,7 @@ impl Script {
             .into_iter()
             .map(|node| world.send_checked_read(node, keys.clone(), true))
             .collect();
-        if !await_sessions(world, &sessions) {
+        if !await_sessions(world, &sessions) && !world.exceptions().may_refuse() {
             world.fail("at rest, every key is readable", format!("no answer within {PATIENCE:?}"));
         }
         Ok(emptied)

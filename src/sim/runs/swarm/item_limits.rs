@@ -40,10 +40,6 @@ impl Stage {
     /// Without the guard, every failover, network partition, unplanned outage or full node counts.
     pub(super) fn limits_without_guard(&self) -> Vec<Window> {
         let faults = &self.world.history.faults;
-        // Unless items are judged exactly, the guard covers only some pauses and network partitions.
-        let is_harmless = |window: Window| {
-            self.has_guard() && 3 <= self.first && !faults.defeats_guard(window, self.world.hosts.len())
-        };
         let partitions = faults.partitions.iter().map(|it| it.until(it.recovered));
         let outages = faults.outages.iter().filter(|it| it.kind != OutageKind::Paused);
         let unplanned = outages.filter(|it| !faults.planned.contains(&(it.node, it.window.since)));
@@ -51,7 +47,6 @@ impl Stage {
             .failovers()
             .map(|(_, window)| window)
             .chain(partitions)
-            .filter(|it| !is_harmless(*it))
             .chain(unplanned.map(|it| it.window))
             .chain(faults.strained(&[Strain::Short]).map(|(_, window)| window))
             .chain(faults.separate_clusters.iter().copied())

@@ -77,8 +77,11 @@ impl Stage {
         let mut inexact: Vec<Window> =
             history.recoveries.iter().map(|&at| Window { since: at, until: at }).collect();
         if !self.is_strict() {
-            let is_guarded = self.has_guard() && history.are_items_exact;
-            inexact.extend(if is_guarded { self.limits_of_guard() } else { self.limits_without_guard() });
+            inexact.extend(if self.has_guard() {
+                self.limits_of_guard()
+            } else {
+                self.limits_without_guard()
+            });
             // The replicas differ until the key is written again.
             let wipes = history.ops.iter().filter(|op| matches!(op.action, Action::Wipe { .. }));
             inexact.extend(wipes.map(|op| Window { since: op.invoked, until: Instant::FAR }));
@@ -89,6 +92,8 @@ impl Stage {
         };
         // The first entry is the skew that the clocks start with.
         let steady_until = faults.clock_shifts.get(1).map_or(Instant::FAR, |(at, _)| *at);
-        self.violations.extend(load.check(is_exact, steady_until));
+        // The guard may refuse every command for as long as a fault lasts.
+        let may_refuse = !self.is_strict() && faults.has_absences();
+        self.violations.extend(load.check(is_exact, steady_until, may_refuse));
     }
 }

@@ -49,6 +49,7 @@ fn a_connection_frees_its_results_and_records_on_every_replica() {
 fn repeats_after(mode: &[(&str, &str)], bugs: Bugs, event: impl FnOnce(&mut World)) -> bool {
     let plan = Cluster::plan(&[mode, &[("reply-window-ms", "30000")]].concat(), bugs);
     let mut cluster = Cluster::with_plans(vec![plan; 4], 3);
+    cluster.0.found_configuration();
     assert_eq!(cluster.count_up(0, 0..KEYS), u64::from(KEYS));
     event(&mut cluster.0);
     cluster.0.run_for(Duration::from_secs(5));

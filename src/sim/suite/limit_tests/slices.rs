@@ -60,6 +60,7 @@ impl Cluster {
 #[test]
 fn unrouted_commands_for_one_key_share_one_frame_per_hop() {
     let mut cluster = Cluster::new(3, DEFAULT);
+    cluster.0.found_configuration();
     let key = cluster.key_coordinated_by(1);
     let verbs =
         [Verb::Add, Verb::Append, Verb::Increment, Verb::Decrement, Verb::Touch, Verb::Set, Verb::Remove];
@@ -90,6 +91,7 @@ fn a_group_is_answered_by_its_write_rule_and_still_reaches_every_replica() {
 #[test]
 fn a_conflict_with_a_grouped_write_is_answered() {
     let mut cluster = Cluster::new(3, DEFAULT);
+    cluster.0.found_configuration();
     let key = cluster.key_coordinated_by(0);
     assert_eq!(
         cluster.run_batch(batch([1, 2].map(|id| item(id, Verb::Add, &key, 1)))),
@@ -100,6 +102,7 @@ fn a_conflict_with_a_grouped_write_is_answered() {
 #[test]
 fn grouped_requests_that_found_nothing_are_not_executed_after_a_failover() {
     let mut cluster = Cluster::new(3, DEFAULT);
+    cluster.0.found_configuration();
     let keys = cluster.keys_coordinated_by(1, 2);
     let failing = batch([item(1, Verb::Remove, &keys[0], 0), item(2, Verb::Replace, &keys[1], 1)]);
     assert_eq!(cluster.run_batch(failing.clone()), [Status::NoSuchKey; 2]);
@@ -182,6 +185,7 @@ fn a_lost_read_group_starts_again_and_excess_reads_are_shed() {
 #[test]
 fn long_values_travel_alone_and_end_a_group() {
     let mut cluster = Cluster::new(4, DEFAULT);
+    cluster.0.found_configuration();
     let key = cluster.remote_keys(1)[0];
     assert_eq!(cluster.run_batch(batch([item(1, Verb::Set, &key, ENTRY_BYTES_MAX + 1)])), [Status::Success]);
     assert_eq!(cluster.run_batch(batch([item(2, Verb::Get, &key, 0)])), [Status::Success]);
@@ -198,6 +202,7 @@ fn long_values_travel_alone_and_end_a_group() {
 #[test]
 fn a_remote_read_keeps_its_place_among_the_writes_of_its_key() {
     let mut cluster = Cluster::new(2, &[("replicas", "1")]);
+    cluster.0.found_configuration();
     let key = cluster.key_coordinated_by(1);
     let get = item(0, Verb::Get, &key, 0);
     assert_eq!(cluster.trace_batch(&batch([put(1, key), get.clone()])).0, [Status::Success; 2]);

@@ -10,6 +10,7 @@ fn distant(settings: &str) -> World {
     let mut links = quiet();
     links.apply(&Settings::parse_change("delay=100ms").unwrap());
     let mut world = cluster_with_links(settings, links);
+    world.found_configuration();
     world.run_for(Duration::from_secs(20));
     world
 }

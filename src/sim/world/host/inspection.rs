@@ -7,7 +7,6 @@ use violet_base::ids::{MemberId, Version};
 use violet_base::metrics::Group;
 use violet_base::time::Instant;
 use violet_core::node::Admission;
-use violet_core::replica::state::guard::Refusal;
 use violet_core::requests::strict::status::StrictStatus;
 use violet_wire::Key;
 
@@ -116,10 +115,12 @@ impl Host {
         self.process.as_ref().is_some_and(|process| process.node.states().condition().is_serving())
     }
 
-    /// Whether it has regained its majority, and has yet to catch up.
+    /// Whether it reaches a quorum, and has yet to answer items again.
     #[must_use]
     pub fn is_rejoining(&self) -> bool {
-        self.process.as_ref().is_some_and(|it| it.node.states().guard.refusal() == Some(Refusal::Rejoining))
+        self.process
+            .as_ref()
+            .is_some_and(|it| it.node.states().guard.standing(|it| it.is_catching_up && it.refusal.is_none()))
     }
 
     /// Why it is not ready, as `/readyz` says.

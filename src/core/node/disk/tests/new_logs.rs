@@ -12,7 +12,6 @@ fn has_data_after(workload: impl Fn(&Node)) -> [bool; 2] {
     let (node, mut plane) = start_with(&Config::default(), &mut disk, NOW).expect("a new log");
     // What 0.6.0 stores at the second start of a node that has never joined.
     let identity = StoredIdentity {
-        counted: None,
         me: Name::at(Config::default().listen, 0).into(),
         directory: 1,
         mode: Default::default(),

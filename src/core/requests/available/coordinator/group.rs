@@ -159,6 +159,10 @@ impl Coordinator {
             (GroupReplies::new(Replies::default(), group.writes.received_at), turn.view);
         for (place, write) in group.writes.all.iter().enumerate() {
             let GroupedWrite { ref client, request, kind, .. } = *write;
+            if !self.may_acknowledge(turn, client, write.partition, group.writes.received_at) {
+                self.finish_unacknowledged(turn, &self.op_of(group, place));
+                continue;
+            }
             let finished = Finished { client, request, kind, payload: group.writes.bytes(&write.payload) };
             let replicas = group.targets_of(place).filter_map(|target| view.index_of(target.member));
             replies.add(

@@ -5,7 +5,8 @@
 
 use super::Coordinator;
 use super::write_op::{Ack, WriteOp};
-use crate::cluster::Turn;
+use crate::cluster::{HolderInfo, Turn};
+use crate::replica::state::guard::{ItemCopy, POLL_EVERY};
 use crate::requests::available::arrival::{Arrival, DEFERRED_MAX, Deferred, WaitingOp};
 use crate::requests::available::mutation::Mutation;
 use crate::requests::op::{Op, Requester};
@@ -16,18 +17,30 @@ use violet_base::config::WriteRule;
 use violet_base::ids::RequestKey;
 use violet_base::metrics::Metric;
 use violet_base::time::{Duration, Instant};
-use violet_wire::Format;
+use violet_wire::{Format, Status};
 
-/// How often a waiting request checks whether the absent member is back.
-const POLL_EVERY: Duration = Duration::from_millis(25);
 /// Waiting items leave the rest of the deferred requests' table to the plain commands.
 const WAITING_MAX: usize = DEFERRED_MAX * 3 / 4;
 
 impl Coordinator {
     /// Whether a request that arrived at this time may be answered, as far as the guard is concerned.
     #[inline]
-    pub(super) fn has_majority_for(&self, turn: &Turn<'_>, client: &Requester, since: Instant) -> bool {
+    pub(super) fn has_lease_for(&self, turn: &Turn<'_>, client: &Requester, since: Instant) -> bool {
         !client.is_item() || self.shared.states.guard.has_held_since(turn.now, since)
+    }
+
+    /// Whether the guard lets a write that arrived at this time be acknowledged.
+    #[inline]
+    pub(super) fn may_acknowledge(
+        &self,
+        turn: &Turn<'_>,
+        client: &Requester,
+        partition: u16,
+        since: Instant,
+    ) -> bool {
+        let guard = &self.shared.states.guard;
+        !client.is_item()
+            || (guard.has_held_since(turn.now, since) && guard.copy(partition) == ItemCopy::Current)
     }
 
     /// How long a write must wait before it is evaluated.
@@ -46,12 +59,17 @@ impl Coordinator {
         };
         if !arrival.op.client.is_item() {
             Duration::ZERO
-        } else if !self.shared.states.guard.has_held_since(turn.now, turn.now - arrival.waited) {
+        } else if !self.may_acknowledge(
+            turn,
+            &arrival.op.client,
+            mutation.partition,
+            turn.now - arrival.waited,
+        ) {
             POLL_EVERY
         } else if has_all_replicas() {
             Duration::ZERO
         } else {
-            self.wait_for_replicas(turn, mutation.partition)
+            self.wait_for_replicas(turn, mutation.partition, holders)
         }
     }
 
@@ -80,9 +98,14 @@ impl Coordinator {
 
     /// Under a weaker write rule, a replica may be left out at any time.
     #[cold]
-    pub(super) fn wait_for_replicas(&self, turn: &Turn<'_>, partition: u16) -> Duration {
+    pub(super) fn wait_for_replicas(
+        &self,
+        turn: &Turn<'_>,
+        partition: u16,
+        holders: &[HolderInfo],
+    ) -> Duration {
         match self.shared.settings.write_rule {
-            WriteRule::AllLive => self.shared.rules.wait_for_replicas(turn, partition),
+            WriteRule::AllLive => self.shared.rules.wait_for_replicas(turn, partition, holders),
             WriteRule::Quorum | WriteRule::One => Duration::ZERO,
         }
     }
@@ -113,7 +136,7 @@ impl Coordinator {
         is_delayed
     }
 
-    /// Refuses an item command if this node is outnumbered, and otherwise routes it again within this time.
+    /// Refuses an item command if this node reaches no quorum, and otherwise routes it again within this time.
     #[cold]
     pub(crate) fn delay_item(
         &self,
@@ -122,14 +145,19 @@ impl Coordinator {
         (waited, hops): (Duration, u8),
         time: Duration,
     ) {
-        if self.shared.states.guard.refuses() {
-            return self.shared.refuse_in_minority(turn, &op.client);
+        let guard = &self.shared.states.guard;
+        if !guard.holds(turn.now) {
+            guard.note_wait(turn.now);
+        }
+        if guard.refuses() {
+            return self.shared.refuse_item(turn, &op.client);
         }
         if WAITING_MAX <= self.deferred.len() || self.deferred.is_full() {
             turn.outbox.count(Metric::DroppedUnavailable);
             return self.shared.omit_reply(turn, &op.client);
         }
-        let request = WaitingOp::new(op, waited, hops);
+        // Another holder may get a current copy first, so all are asked again.
+        let request = WaitingOp::new(op, waited, if guard.admits(turn.now, op.partition) { hops } else { 0 });
         let deferred = Deferred { request, since: turn.now, has_asked: true, forwarded_to: None };
         self.deferred.insert(self.deferred.token(), turn.now + time.min(POLL_EVERY), deferred);
     }
@@ -139,13 +167,7 @@ impl Coordinator {
     /// A replica that has stopped replying gets no hint meanwhile. This node may be the one that is cut off, and a hint
     /// would later tell the majority that the request has succeeded.
     pub(super) fn awaits_target(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> Option<Duration> {
-        let is_guarded = op.client.is_item()
-            && self.shared.settings.write_rule == WriteRule::AllLive
-            && self.shared.states.guard.has_minorities();
-        let index = turn
-            .view
-            .index_of(target.member)
-            .filter(|it| is_guarded && turn.view.is_replica_of(op.partition, *it))?;
+        let index = self.guarded_replica(turn, op, target)?;
         if !turn.is_available(index) {
             return Some(self.shared.rules.wait_for_absent(turn, index)).filter(|time| !time.is_zero());
         }
@@ -155,9 +177,48 @@ impl Coordinator {
         (target.state == TargetState::Waiting && !has_replied).then_some(turn.suspect_after)
     }
 
-    /// Whether a write in flight has outlasted the guard.
+    /// The index of a target that an item write may not simply leave out.
+    fn guarded_replica(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> Option<u16> {
+        let is_guarded = op.client.is_item()
+            && self.shared.settings.write_rule == WriteRule::AllLive
+            && self.shared.states.guard.awaits_replicas();
+        turn.view
+            .index_of(target.member)
+            .filter(|it| is_guarded && turn.view.is_replica_of(op.partition, *it))
+    }
+
+    /// Whether the guard forbids skipping a target because it is unavailable.
+    pub(super) fn must_reach(&self, turn: &Turn<'_>, op: &WriteOp, target: &Target) -> bool {
+        self.guarded_replica(turn, op, target)
+            .is_some_and(|index| !self.shared.rules.wait_for_absent(turn, index).is_zero())
+    }
+
+    /// Whether a write in flight must pause, because it lacks the lease that it began under.
+    pub(super) fn lacks_lease(&self, turn: &Turn<'_>, op: &WriteOp) -> bool {
+        op.ack != Ack::Sent && !self.has_lease_for(turn, &op.client, op.began)
+    }
+
+    /// Whether a write that [lacks its lease](Self::lacks_lease) can no longer be answered.
     pub(super) fn has_outlasted_guard(&self, turn: &Turn<'_>, op: &WriteOp) -> bool {
-        op.ack != Ack::Sent && !self.has_majority_for(turn, &op.client, op.began)
+        let guard = &self.shared.states.guard;
+        (guard.holds(turn.now) && !guard.has_held_since(turn.now, op.began))
+            || guard.standing(|it| it.refusal.is_some() || it.forwards)
+            || self.shared.settings.patience < turn.now.since(op.began)
+    }
+
+    /// Ends a write that all its targets have, but which [may not be acknowledged](Self::may_acknowledge). If this node has stayed
+    /// active, a retry is answered later.
+    #[cold]
+    pub(super) fn finish_unacknowledged(&self, turn: &mut Turn<'_>, op: &WriteOp) {
+        if self.has_outlasted_guard(turn, op) || !(op.kind.has_failed() || op.status() == Status::Success) {
+            return self.retire(turn, &op.client, op.request);
+        }
+        turn.outbox.count(Metric::DroppedUnavailable);
+        match op.kind.has_failed() {
+            true => self.reply_cache.forget(op.request),
+            false => self.reply_cache.record_or_count(turn, op.request, Progress::Replicated),
+        }
+        self.shared.omit_reply(turn, &op.client);
     }
 
     /// Leaves the outcome of a write unknown for good, also after a restart.

@@ -153,9 +153,7 @@ impl KeyChecker<'_> {
             (Answer::Unknown | Answer::Executed | Answer::Refused, _) => true,
             // Without the guard a delete's status has its own exemptions, and is checked on the plain keys.
             (Answer::Done | Answer::Missing, _)
-                if call.command == Command::Delete
-                    && !self.history.is_strict
-                    && !self.is_guarded(&self.key.rounds[call.round]) =>
+                if call.command == Command::Delete && !self.history.is_strict && !self.is_guarded() =>
             {
                 true
             }

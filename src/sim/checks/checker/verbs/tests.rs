@@ -18,16 +18,19 @@ fn found(values: &[usize]) -> Answer {
 
 /// The broken claim. Each call has its start in milliseconds, and those with the same start are a round.
 fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> &'static str {
+    claim_with(false, history, kind, calls)
+}
+
+fn claim_with(
+    has_guard: bool,
+    history: &History,
+    kind: Kind,
+    calls: &[(u64, Command, Answer)],
+) -> &'static str {
     let mut key = KeyHistory::new("k".into(), kind);
     for calls in calls.chunk_by(|a, b| a.0 == b.0) {
         let (since, round) = (BEGIN + Duration::from_millis(calls[0].0), key.rounds.len());
-        let copies = || Copies {
-            members: 2,
-            version: None,
-            holders: vec![0, 1],
-            replicas: vec![0, 1],
-            serving: vec![1],
-        };
+        let copies = || Copies { version: None, holders: vec![0, 1], replicas: vec![0, 1], serving: vec![1] };
         key.rounds.push(Round {
             form: <_>::default(),
             calls: key.calls.len()..key.calls.len() + calls.len(),
@@ -48,7 +51,7 @@ fn claim_of(history: &History, kind: Kind, calls: &[(u64, Command, Answer)]) -> 
     let model = Model {
         nodes: 2,
         is_quorum: false,
-        has_guard: history.are_items_exact,
+        has_guard,
         round_trip: Duration::ZERO,
         isolation_noticed_after: SECOND,
         recovered_by: Instant::FAR,
@@ -169,13 +172,12 @@ fn a_pause_excuses_two_coordinators_and_a_crash_does_not() {
 fn unavailable_copies_and_one_empty_node_excuse_no_guarded_item() {
     let claim = |has_guard, restarts| {
         let mut history = History::default();
-        history.are_items_exact = has_guard;
         for node in 0..2 {
             history.faults.begin_outage(node, OutageKind::Down, BEGIN + SECOND);
         }
         (0..restarts).for_each(|node| history.faults.end_outage(node, BEGIN + 2 * SECOND));
         history.faults.separate_clusters.push(Window { since: BEGIN + 2 * SECOND, until: Instant::FAR });
-        claim_of(&history, Kind::Lasting, &[(0, Set(None), Done), (2_000, Get, Missing)])
+        claim_with(has_guard, &history, Kind::Lasting, &[(0, Set(None), Done), (2_000, Get, Missing)])
     };
     assert_eq!([claim(false, 0), claim(true, 0), claim(true, 1), claim(true, 2)], ["", ATOMIC, ATOMIC, ""]);
 }
