@@ -1430,7 +1430,7 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** The servers asked to wait more often than a client does, or not to come back. */
+    /** The servers kept shedding the request, or lack the members that an item needs. */
     public static final class OverloadedException extends VioletException {
         private static final long serialVersionUID = 1;
 
@@ -1858,6 +1858,8 @@ public final class Violet implements AutoCloseable {
         final List<Request> held = new ArrayList<>();
         /** The last ignored refusal or broken stream, for the message of a timeout. */
         String obstacle;
+        /** Which members the last node that refused an item command lacks, for the message of the final error. */
+        String itemRefusal;
         /** Set if the call failed as a whole. */
         RuntimeException failure;
         /** Runs on the I/O thread; null on the caller's own engine. */
@@ -3883,18 +3885,23 @@ public final class Violet implements AutoCloseable {
             }
             overloadedServer = reply.server;
             int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
-            // The server is starting or outnumbered, or its pause would use up the deadline. Another one may answer now.
+            // The server is starting or lacks members, or its pause would use up the deadline. Another may answer now.
             int code = request.command.code;
             boolean isRefusal = reply.overloadWaitMs == null && (code == Protocol.ITEM || code == Protocol.SCAN);
+            if (!isRefusal) {
+                request.call.itemRefusal = null;
+            } else if (0 < reply.value.length) {
+                request.call.itemRefusal = Replies.itemRefusal(reply);
+            }
             boolean mayMoveOn = isRefusal
                 || client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs);
             int serversMax = Math.min(request.servers.size(), isRefusal ? Integer.MAX_VALUE : Timeouts.DEADLINE_SERVERS);
             if (mayMoveOn && request.skippedPauses < serversMax - 1) {
-                client.router.suspect(request.server(), "it is starting, outnumbered or overloaded");
+                client.router.suspect(request.server(), "it is starting or overloaded, or lacks members");
                 request.skippedPauses++;
                 resume(request, request.isAlone || !isRefusal);
             } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
-                fail(request, new OverloadedException(reply.server + " is overloaded"));
+                fail(request, overloaded(reply.server, request.call));
             }
         }
 
@@ -3964,7 +3971,7 @@ public final class Violet implements AutoCloseable {
                 } else if (overloadedServer == null) {
                     expired.put(call, timedOut("no server replied for " + client.timeouts.outageMs + " ms", call));
                 } else {
-                    expired.put(call, new OverloadedException(overloadedServer + " is overloaded"));
+                    expired.put(call, overloaded(overloadedServer, call));
                 }
             }
             for (Map.Entry<Call, VioletException> entry : expired.entrySet()) {
@@ -3992,7 +3999,12 @@ public final class Violet implements AutoCloseable {
             String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
             String stream = call.sizeCheck == null ? "" : "; a large value needs a TCP stream, and none was opened";
             String obstacle = call.obstacle == null ? "" : "; " + call.obstacle;
-            return new TimedOutException(what + why + stream + obstacle, sendError);
+            String refusal = call.itemRefusal == null ? "" : "; " + call.itemRefusal;
+            return new TimedOutException(what + why + stream + obstacle + refusal, sendError);
+        }
+
+        private static OverloadedException overloaded(String server, Call call) {
+            return new OverloadedException(call.itemRefusal == null ? server + " is overloaded" : call.itemRefusal);
         }
 
         void onSizeChecked(Call call) {
@@ -5708,6 +5720,9 @@ public final class Violet implements AutoCloseable {
 
     /** Turns a reply into a call's result or exception. */
     private static final class Replies {
+        /** The most that an error repeats of the cause of an item refusal. No node sends more. */
+        private static final int CAUSE_BYTES_MAX = 400;
+
         private Replies() {}
 
         static boolean succeed(Reply reply) {
@@ -5756,6 +5771,13 @@ public final class Violet implements AutoCloseable {
 
         static String answered(String server, int code) {
             return server + " answered: " + Protocol.REFUSALS.getOrDefault(code, Status.name(code));
+        }
+
+        /** Describes an overload reply whose value says which members the server lacks. */
+        static String itemRefusal(Reply reply) {
+            int length = Math.min(reply.value.length, CAUSE_BYTES_MAX);
+            String cause = new String(reply.value, 0, length, StandardCharsets.US_ASCII).replaceAll("[^ -~]", "");
+            return reply.server + " refuses items: " + cause + "; `violet-client health` shows what to do";
         }
 
         static VioletException malformed(Reply reply) {

@@ -32,7 +32,8 @@ pub enum Error {
         /// The number of datagrams sent.
         attempts: u32,
     },
-    /// The server stayed overloaded through all retries, or its reply ruled out a retry.
+    /// The server stayed overloaded through all retries, or its reply ruled out a retry. It may also lack the members that an
+    /// item needs, which [`crate::Client::item_refusal`] names.
     Overloaded(SocketAddr),
     /// The server returned an error status.
     Refused {
@@ -113,7 +114,7 @@ impl fmt::Display for Error {
             Self::TimedOut { server, attempts } => {
                 write!(f, "no reply from {server} after {attempts} attempts")
             }
-            Self::Overloaded(server) => write!(f, "{server} is overloaded or not ready yet"),
+            Self::Overloaded(server) => write!(f, "{server} is overloaded, is not ready yet, or lacks members; `violet-client health` shows which"),
             // Item commands report their conflicts as an `ItemError`.
             Self::Refused { status: crate::wire::item::CONFLICT, .. } => f.write_str(
                 "the key has no room for another sibling; read its siblings, and write their merge with that context",

@@ -66,6 +66,8 @@ struct Report {
     no_majority: Option<String>,
     awaited: Option<String>,
     absent_replicas: Option<String>,
+    /// The absent members that alone may have some of the newest items.
+    absent_members: Option<String>,
     fallbacks: Vec<&'static str>,
     /// It lacks receipts for an absent member, or has pruned values without them.
     lacks_receipts: bool,
@@ -279,6 +281,7 @@ impl Report {
             has_wan_slow_start: stats.wan_slow_start,
             unready: stats.unready.as_deref().map(sentence),
             no_majority: stats.no_majority.as_deref().map(sentence),
+            absent_members: stats.absent_members.as_deref().map(sentence),
             awaited: stats.awaited.as_deref().map(sentence),
             absent_replicas: repair.absent_replicas.as_deref().map(sentence),
             fallbacks: fallbacks::known(&stats.fallbacks),

@@ -578,3 +578,21 @@ fn slow_start_on_distant_links_gets_a_note_and_no_warning() {
         assert_eq!(sheet.health().warnings(), []);
     }
 }
+
+#[test]
+fn each_refusal_of_items_has_its_own_remedy() {
+    for (field, cause, name, remedy) in [
+        ("no_majority", "no majority without 10.0.0.1:2", "no-majority", "use `violet-client leave`"),
+        ("no_majority", "no answer from the seeds 10.0.0.1:2", "no-majority", "first start"),
+        ("absent_members", "10.0.0.1:2", "items-absent", "counters can go back"),
+    ] {
+        let mut sheet = Sheet::default();
+        let answer = answer(0, |stats| stats[field] = cause.into());
+        sheet.add(at(1), address(1), [(listed(1, true), answer)].into());
+        let [warning] = &sheet.health().warnings()[..] else { panic!("{cause}") };
+        assert!(warning.name == name && warning.text.contains(cause), "{warning:?}");
+        assert!(warning.remedy.contains(remedy), "{warning:?}");
+        let warns = warning.remedy.contains("never for one that is only cut off");
+        assert_eq!([warning.remedy.contains("forget"), warns], [!cause.contains("seeds"); 2]);
+    }
+}

@@ -105,8 +105,8 @@ pub(super) enum Notice {
     Silent(u32),
     /// This server belongs to another cluster.
     Foreign(SocketAddr),
-    /// This server has answered a request with "overloaded".
-    Overloaded(SocketAddr),
+    /// This server has answered a request with "overloaded", and with this text if it lacks members.
+    Overloaded(SocketAddr, Vec<u8>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -331,7 +331,7 @@ impl<S: StreamSocket> Streams<S> {
         let is_overdue = !connection.is_open() && self.clock.has_reached(connection.opened_at + OPEN_MAX);
         let (progress_at, ended_before) = (connection.progress_at, ended.len());
         let (opened_at, mut has_drifted) = (connection.opened_at, false);
-        let outcome = connection.advance(now, |ticket, reply| {
+        let outcome = connection.advance(now, |ticket, reply, cause| {
             let Some(transfer) = self.transfers.get_mut(&ticket) else { return };
             if matches!(reply, Err(TOO_LATE)) && transfer.suspects_drift(now, opened_at) {
                 // Start deadlines count from the greeting, so only a new stream corrects them.
@@ -339,7 +339,7 @@ impl<S: StreamSocket> Streams<S> {
                 return transfer.on_unsent(now, stream);
             }
             if matches!(reply, Err(Status::Overload)) {
-                self.notices.push(Notice::Overloaded(stream.server));
+                self.notices.push(Notice::Overloaded(stream.server, cause.to_vec()));
             }
             if transfer.attempts == 1 {
                 self.latency = (self.latency * 7 / 8).max(now - transfer.waiting_since);

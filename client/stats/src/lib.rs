@@ -27,10 +27,16 @@ use std::net::SocketAddr;
 /// Totals since the node's start, by the raw names of docs/reference/metrics.md.
 pub type Counters = BTreeMap<String, u64>;
 
+/// How [`Stats::no_majority`] begins on a new node that reaches too few of its seeds.
+pub const NO_SEEDS: &str = "no answer from the seeds";
+
 /// The reply to STATS, and the body of `/stats`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stats {
+    /// The absent members that alone may have the newest items of some partitions. It refuses those items.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub absent_members: Option<String>,
     /// Its access settings and keys.
     #[serde(deserialize_with = "lenient::section")]
     pub access: Option<Access>,
@@ -94,7 +100,7 @@ pub struct Stats {
     /// What kind of store it is.
     #[serde(deserialize_with = "lenient::section")]
     pub mode: Option<Mode>,
-    /// Why it refuses items.
+    /// Why it refuses all items.
     pub no_majority: Option<String>,
     /// The operations that wait for other members.
     #[serde(deserialize_with = "lenient::section")]

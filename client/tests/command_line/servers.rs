@@ -156,10 +156,31 @@ fn a_cluster_that_is_not_ready_yet_is_waited_for() {
         err: "violet-client: the servers are overloaded, not ready yet, or without a majority; `violet-client health` shows why\n"
         exit: 4
         out: ""
-        err: "violet-client: SERVER is overloaded or not ready yet\n"
+        err: "violet-client: SERVER is overloaded, is not ready yet, or lacks members; `violet-client health` shows which\n"
         exit: 4
     "#]]
     .assert_eq(&[get("SERVER,SERVER"), get("SERVER")].concat());
+    script.end();
+}
+
+#[test]
+fn a_refused_item_names_the_missing_members() {
+    let server = Server::open();
+    let address = server.address().to_string();
+    let script = Script::play(move || {
+        let request = server.receive();
+        let reply = request.reply(|reply| {
+            reply.status = Status::Overload;
+            reply.value = Some(violet_client::Value { bytes: b"no majority\x1b without n2", version: 0 });
+        });
+        server.send(&request, &reply);
+    });
+    expect![[r#"
+        out: ""
+        err: "violet-client: no result in time; SERVER refuses items: no majority without n2; `violet-client health` shows what to do\n"
+        exit: 3
+    "#]]
+    .assert_eq(&run(&address, &["--servers", "SERVER", "--deadline-ms", "900", "get", "key"], b""));
     script.end();
 }
 

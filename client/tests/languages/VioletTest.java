@@ -134,7 +134,8 @@ final class VioletTest {
         tests.put("learned members replace a listed server that has left", VioletTest::learnedMembers);
         tests.put("get and remove are plain only for a server that takes no items", VioletTest::fallbacks);
         tests.put("no other failure and no long key leads to a plain command", VioletTest::noFallbacks);
-        tests.put("a refused item moves on under its ID, and later ones avoid the node", VioletTest::outnumberedNodes);
+        tests.put("a refused item moves on under its ID, and later ones avoid the node", VioletTest::refusingNodes);
+        tests.put("the final error names the missing members", VioletTest::missingMembers);
         tests.put("lost pieces are requested again, and joined despite a changed TTL", VioletTest::lostReplyPieces);
         tests.put("a lost batch does not lengthen the timeout of lone requests", VioletTest::lostBatches);
         tests.put("long values use streams, where reads pass writes and bulk", VioletTest::longValues);
@@ -1024,7 +1025,16 @@ final class VioletTest {
         }
     }
 
-    private static void outnumberedNodes() throws Exception {
+    private static void missingMembers() throws Exception {
+        byte[] cause = "no majority\n without n2".getBytes(java.nio.charset.StandardCharsets.US_ASCII);
+        try (Server server = new Server(request -> List.of(reply(request, 3, cause, null)));
+                Violet violet = new Violet(server.address(), PATIENT)) {
+            says(fails(Violet.OverloadedException.class, () -> violet.increment("key", 1)),
+                " refuses items: no majority without n2; `violet-client health`");
+        }
+    }
+
+    private static void refusingNodes() throws Exception {
         AtomicInteger overloaded = new AtomicInteger(3);
         try (Server one = refusingItems(overloaded); Server two = refusingItems(overloaded);
                 Server three = refusingItems(overloaded); Server good = refusingItems(new AtomicInteger());

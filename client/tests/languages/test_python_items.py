@@ -1,6 +1,7 @@
-"""`get` and `remove` as item commands in violet.py: their fallback, outnumbered nodes, and stalled writes."""
+"""`get` and `remove` as item commands in violet.py: their fallback, refusing nodes, and stalled writes."""
 
 import itertools
+import struct
 import unittest
 from collections.abc import Callable
 from unittest import mock
@@ -81,7 +82,7 @@ class Fallback(Case):
             self.assertTrue(getattr(violet.Client(ONE), name)("k"))
 
 
-class Outnumbered(Case):
+class Refusals(Case):
     def test_a_refusal_costs_no_pause_and_keeps_the_id(self) -> None:
         for waits, _ in itertools.product([None, violet.WAITS], range(3)):
             network = Network(self, {1: refusing_items(3), 2: refusing_items(3), 3: succeed})
@@ -102,6 +103,22 @@ class Outnumbered(Case):
         network = Network(self, dict.fromkeys([1, 2, 3], refusing_items(3)))
         self.assertRaises(violet.Overloaded, violet.Client(THREE).remove, "k")
         self.assertEqual([round(network.now), len(network.ports(ITEM))], [5, 13])
+
+    def test_the_final_error_names_the_missing_members(self) -> None:
+        def refuse(request: bytes) -> list[bytes]:
+            return [reply(request, 3, b"no majority\x1b without n2")] if fields(request)[1] == ITEM else []
+
+        Network(self, {1: refuse})
+        for servers, deadline, kind in [(ONE, None, violet.Overloaded), (THREE, 1, violet.TimedOut)]:
+            with self.assertRaisesRegex(kind, "127.0.0.1:1 refuses items: no majority without n2; `violet-client"):
+                violet.Client(servers, deadline=deadline).remove("k")
+
+    def test_a_stream_names_the_missing_members_too(self) -> None:
+        cause = b"no majority without n2"
+        node = StreamNode(self, lambda frame: struct.pack("<I16sB", 17 + len(cause), frame.id, 3) + cause)
+        client = violet.Client([node.address], deadline=1)
+        with client, self.assertRaisesRegex(violet.VioletError, "refuses items: no majority without n2"):
+            client.set("k", bytes(70_000))
 
     def test_a_streamed_write_moves_on_without_a_pause(self) -> None:
         nodes = [StreamNode(self, lambda frame: response(frame, 3)) for _ in range(2)] + [StreamNode(self)]

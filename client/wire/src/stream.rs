@@ -4,7 +4,7 @@
 //! client   "VltS"
 //! node     "VltS" code(1) longest value(4) nonce(16)
 //! request  length(4) mac(16) id(16) start by(4) command       length counts from the ID
-//! reply    length(4) id(16) code(1) [item reply]
+//! reply    length(4) id(16) code(1) [item reply, or the cause of an item refusal]
 //! ```
 //!
 //! Integers are little-endian, and codes are those of the protobuf format. Replies come in the order of the requests. A node
@@ -236,6 +236,23 @@ pub fn decode_reply(body: &[u8]) -> Option<(MessageId, Result<Reply<'_>, Status>
         status => Err(status),
     };
     Some((MessageId(*id), result))
+}
+
+/// Appends a reply with [`Status::Overload`] and a text that says which members the node lacks.
+pub fn encode_item_refusal(id: MessageId, cause: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(&((MESSAGE_ID_BYTES + 1 + cause.len()) as u32).to_le_bytes());
+    out.extend_from_slice(&id.0);
+    out.push(Status::Overload.code(Format::Protobuf) as u8);
+    out.extend_from_slice(cause);
+}
+
+/// The text of [`encode_item_refusal`] in what follows the length of a reply. Any other reply has an empty one.
+#[must_use]
+pub fn decode_item_refusal(body: &[u8]) -> &[u8] {
+    match body.get(MESSAGE_ID_BYTES..) {
+        Some([code, cause @ ..]) if status_of(*code) == Status::Overload => cause,
+        Some(_) | None => &[],
+    }
 }
 
 fn status_of(code: u8) -> Status {

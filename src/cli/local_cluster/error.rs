@@ -28,7 +28,8 @@ pub enum ClusterError {
     NodeCount(usize),
     #[error(
         "--nodes: {data} has the data of {stored} nodes, so {nodes} would miss keys; pass --nodes {stored}, or choose another \
-         --dir. To shrink the cluster, run `violet-client leave` for its last nodes, then remove their directories"
+         --dir. To shrink the cluster, start all {stored}, run `violet-client leave` for the last nodes, and only then \
+         remove their directories"
     )]
     TooFewForData { data: PathBuf, nodes: usize, stored: usize },
     #[error("--host: {0} is not reachable by other hosts; use a specific address")]

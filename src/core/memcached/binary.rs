@@ -227,7 +227,7 @@ pub(super) fn format(
         (_, Status::Malformed) => (4, "Invalid arguments"),
         (_, Status::UnknownCommand) => (0x81, "Unknown command"),
         (_, Status::OutOfSpace) => (0x82, "Out of memory"),
-        (_, super::BUSY | super::OUTNUMBERED) => (0x85, server_error(*status)),
+        (_, super::BUSY | super::NO_QUORUM | super::ITEM_ABSENT) => (0x85, server_error(*status)),
         (_, READ_ONLY) => (0x20, server_error(READ_ONLY)),
         _ if *status == flush_refusal() => (0x20, "flush_all not allowed"),
         _ => (0x84, server_error(*status)),

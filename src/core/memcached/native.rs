@@ -236,6 +236,9 @@ pub(super) fn format(
     out: &mut Vec<u8>,
     push_value: impl FnOnce(&mut Vec<u8>, &[u8]),
 ) {
+    if outcome.status == Status::Overload {
+        return stream::encode_item_refusal(id_of(echo), outcome.reply.value.bytes, out);
+    }
     let status = if outcome.status == super::BUSY { stream::TOO_LATE } else { outcome.status };
     stream::encode_reply_head(id_of(echo), status, &outcome.reply, out);
     if outcome.status == Status::Success {

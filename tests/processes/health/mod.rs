@@ -6,6 +6,8 @@ mod latency;
 use crate::fixture::{Process, TIMEOUT, free_address, wait_until};
 use cluster::Cluster;
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use violet_cli_support::signals::uninterrupted;
 
@@ -189,4 +191,86 @@ fn a_member_with_another_client_key_is_named() {
     cluster.start(1, &[&peer, "--client-key-file", &key.to_string_lossy()]);
     let other = cluster.addresses.pop().expect("two members");
     cluster.await_problem("no-statistics", &other.to_string(), "client key");
+}
+
+/// Waits until `set` fails, and checks that it names the cause over UDP and over a stream.
+fn await_item_refusal(cluster: &Cluster, cause: &str) {
+    for value in ["v".to_owned(), "v".repeat(70_000)] {
+        wait_until("a refusal with its cause", || {
+            let output = cluster.run(&["--deadline-ms=1500", "set", "key", &value]);
+            String::from_utf8_lossy(&output.stderr).contains(&format!(" refuses items: {cause}"))
+        });
+    }
+}
+
+fn await_set(cluster: &Cluster) {
+    wait_until("items to be answered", || cluster.run(&["set", "key", "v"]).status.success());
+}
+
+#[test]
+fn the_survivor_of_three_names_the_missing_members_and_serves_once_they_are_forgotten() {
+    let mut cluster = Cluster::healthy(3, "");
+    await_set(&cluster);
+    cluster.nodes[1..].iter_mut().flatten().for_each(Process::kill);
+    await_item_refusal(&cluster, "no majority without 127.");
+    cluster.await_problem("no-majority", &cluster.addresses[1].to_string(), "stopped for good");
+    for address in &cluster.addresses[1..] {
+        assert!(cluster.run(&["forget", &address.to_string()]).status.success());
+    }
+    await_set(&cluster);
+}
+
+#[test]
+fn a_new_node_names_its_missing_seeds() {
+    let mut cluster = Cluster::new(3, "");
+    cluster.start(0, &[]);
+    await_item_refusal(&cluster, "no answer from the seeds 127.");
+    cluster.await_problem("no-majority", &cluster.addresses[1].to_string(), "first start");
+    cluster.start(1, &[]);
+    await_set(&cluster);
+}
+
+#[test]
+fn an_absent_member_that_alone_has_some_items_is_named() {
+    let memcached = free_address();
+    let mut cluster = Cluster::new(3, "--replicas=1");
+    cluster.start(0, &["--memcached", &memcached.to_string()]);
+    (1..3).for_each(|node| cluster.start(node, &[]));
+    cluster.await_healthy();
+    await_set(&cluster);
+    cluster.nodes[2].iter_mut().for_each(Process::kill);
+    let absent = cluster.addresses[2].to_string();
+    cluster.await_problem("items-absent", &absent, "stopped for good");
+    cluster.await_admin(
+        0,
+        "/stats",
+        &format!("some partitions refuse items: the newest items may be only on {absent}"),
+    );
+    let mut connection = BufReader::new(TcpStream::connect(memcached).expect("it listens"));
+    let refused = (0..200).find(|key| {
+        let mut reply = String::new();
+        connection.get_mut().write_all(format!("delete {key}\r\n").as_bytes()).expect("it reads");
+        connection.read_line(&mut reply).expect("it answers");
+        reply.starts_with("SERVER_ERROR not executed, because only absent members")
+    });
+    let key = refused.expect("a key of the absent member").to_string();
+    let output = cluster.run(&["--deadline-ms=1500", "get", &key]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains(&format!("only on {absent}")), "{output:?}");
+    assert!(cluster.run(&["forget", &absent]).status.success());
+    wait_until("the item to be answered", || cluster.run(&["set", &key, "v"]).status.success());
+}
+
+#[test]
+fn a_restart_with_fewer_nodes_names_the_others_while_it_waits_for_them() {
+    let mut cluster = Cluster::healthy(3, "--data=DATA");
+    await_set(&cluster);
+    cluster.nodes.iter_mut().flatten().for_each(Process::kill);
+    cluster.start(0, &["--await-members-s=600"]);
+    wait_until("a refusal with its cause", || {
+        let output = cluster.run(&["--deadline-ms=1500", "get", "key"]);
+        String::from_utf8_lossy(&output.stderr).contains(" refuses items: no majority without 127.")
+    });
+    cluster.await_problem("no-majority", &cluster.addresses[2].to_string(), "To run fewer nodes");
+    (1..3).for_each(|node| cluster.start(node, &[]));
+    await_set(&cluster);
 }

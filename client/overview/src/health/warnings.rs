@@ -45,7 +45,12 @@ impl Health {
     /// At most one warning of each kind, the most severe first.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
-        let errors = self.faults().into_iter().chain(self.strict_faults()).chain(self.data_faults());
+        let errors = self
+            .missing_members()
+            .into_iter()
+            .chain(self.faults())
+            .chain(self.strict_faults())
+            .chain(self.data_faults());
         let [unconfirmed, saturated] = self.link_faults();
         let (errors, risks) = (
             errors.chain([unconfirmed]).chain(self.access_faults()),
@@ -78,25 +83,42 @@ impl Health {
         ))
     }
 
-    /// Members, disks and links that do not work.
-    fn faults(&self) -> [Rule; 9] {
-        let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
-        let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
-        let cause = self.reports.values().find_map(|report| Some(report.impairment.as_ref()?.cause.as_str()));
-        let blocked: BTreeSet<_> = self.reports.values().flat_map(|report| &report.tcp_unreachable).collect();
+    /// Requests that are refused or wait until absent members return.
+    fn missing_members(&self) -> [Rule; 3] {
+        let mut causes = self.reports.values().filter_map(|report| report.no_majority.as_ref());
+        let are_all_new = causes.all(|cause| cause.starts_with(violet_stats::NO_SEEDS));
         [
             (
                 "no-majority",
                 "items are refused on",
                 self.affected(|report| Some(format!(" ({})", report.no_majority.as_ref()?))),
-                "Start the missing members or repair the network. Run `violet-client forget ADDRESS` only for one that is gone for good, and not merely cut off. A restarted node accepts that after await-members-s.",
+                if are_all_new { SEEDS_REMEDY } else { QUORUM_REMEDY },
+            ),
+            (
+                "items-absent",
+                "some partitions refuse items, because only absent members may have the newest, on",
+                self.affected(|report| Some(format!(" (missing: {})", report.absent_members.as_ref()?))),
+                "Start or reconnect the missing members, with their data directories if they have any. Run `violet-client forget \
+                 ADDRESS` for each that has stopped for good, but never for one that is only cut off. That loses the writes that \
+                 only they have, so counters can go back and locks can be granted again.",
             ),
             (
                 "member-awaited",
                 "reads wait for absent replicas that may have newer data on",
                 self.affected(|report| Some(format!(" ({})", report.awaited.as_ref()?))),
-                "Start the missing members, or run `violet-client forget ADDRESS` for each that is gone for good. Plain reads wait only for await-members-s.",
+                "Start or reconnect the missing members. Plain reads wait only for await-members-s. After that, run \
+                 `violet-client forget ADDRESS` for each that has stopped for good, but never for one that is only cut off.",
             ),
+        ]
+    }
+
+    /// Members, disks and links that do not work.
+    fn faults(&self) -> [Rule; 7] {
+        let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
+        let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
+        let cause = self.reports.values().find_map(|report| Some(report.impairment.as_ref()?.cause.as_str()));
+        let blocked: BTreeSet<_> = self.reports.values().flat_map(|report| &report.tcp_unreachable).collect();
+        [
             (
                 "link-cut",
                 "UDP does not pass between",
@@ -114,7 +136,7 @@ impl Health {
                 "member-down",
                 "members down",
                 absent(State::Down),
-                "Restart them, or check the network and their logs. If one is gone for good, run `violet-client forget`.",
+                "Restart them, or check the network and their logs. Run `violet-client forget` only for one that has stopped for good.",
             ),
             (
                 "member-silent",
@@ -303,7 +325,7 @@ impl Health {
                         None => count,
                     }
                 }),
-                "Restart their members, with their data directories if they have any. If the data is gone, run \
+                "Restart their members, with their data directories if they have any. If they have stopped for good, run \
                  `violet-client forget` for each, and restore a backup if you need the keys.",
             ),
             (
@@ -360,6 +382,11 @@ impl Health {
     }
 }
 
+const QUORUM_REMEDY: &str = "Start the missing members or repair the network. Run `violet-client forget ADDRESS` for each that has \
+     stopped for good, but never for one that is only cut off. That loses the data that only they have, and a restarted node \
+     accepts it only after await-members-s. To run fewer nodes, start all and use `violet-client leave`.";
+const SEEDS_REMEDY: &str = "Start a majority of the seeds, or repair the network. Only if this is the cluster's first start and the \
+     missing seeds run nowhere else, you can instead restart the nodes without them in the seed list.";
 const TCP_REMEDY: &str = "Open the members' port for TCP as well as UDP, with an MTU of at least 1,280. Repair, rebalancing and large values need it.";
 const ROOM_REMEDY: &str = "Add nodes, delete keys, or raise memory-mib (disk-mib with values=disk).";
 

@@ -24,6 +24,8 @@ SCAN_DISABLED, SCAN_INCOMPLETE = 0x42, 0x43
 
 # Seconds for which a reply is awaited after each attempt. As many attempts as waits.
 WAITS = (0.15, 0.45, 1.35, 2.5, 2.0)
+# The most that an error repeats of the cause of an item refusal. No node sends more.
+_CAUSE_BYTES_MAX = 400
 # The longest pause that an overloaded server can impose, in seconds.
 _OVERLOAD_WAIT_MAX = 5.0
 # Milliseconds to wait for one that does not say for how long, such as a node that starts with its data.

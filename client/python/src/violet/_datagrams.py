@@ -23,6 +23,7 @@ from ._constants import (
     _BATCH_RETRY_INTERVAL,
     _BULK_READS,
     _BULK_WRITES,
+    _CAUSE_BYTES_MAX,
     _CHALLENGES_MAX,
     _DATAGRAM_OVERHEAD_BYTES,
     _DRAIN_MAX,
@@ -151,6 +152,8 @@ class _Call:
     hellos: Mapping[bytes, Tuple[_Server, float]] = {}
     # The last refusal, for the message of a timeout.
     last_refusal: Optional[Refused] = None
+    # Which members the last node that refused an item command lacks, for the message of the final error.
+    item_refusal = ""
     # The router's count of refusals by other clusters, as this call last saw it.
     wrong_clusters = 0
     # A long datagram has arrived, so later timeouts of batches are not due to their size.
@@ -867,8 +870,11 @@ class _Call:
             # A retry is already scheduled.
             return
         self.overloaded_server, request.servers = reply.server, self.client._with_learned(request.servers)
-        if reply.overload_wait_ms is None and request.command in (_ITEM, _SCAN):
-            # The node is outnumbered or starting, and another may answer now.
+        if reply.overload_wait_ms is not None:
+            self.item_refusal = ""
+        elif request.command in (_ITEM, _SCAN):
+            # The node lacks members or is starting, and another may answer now.
+            self.note_item_refusal(reply)
             self.client._suspect(request.flight.server, time.perf_counter())
             if request.skipped_pauses + 1 < len(request.servers):
                 request.skipped_pauses, request.turn, request.timeouts = request.skipped_pauses + 1, request.turn + 1, 0
@@ -880,11 +886,20 @@ class _Call:
             pause = min(pause, self.client._deadline * _ATTEMPT_SHARE)
         until = time.perf_counter() + pause
         if wait_ms < 0 or request.pauses == _OVERLOAD_ROUNDS_MAX or request.send_by < until:
-            return self.finish(request, Overloaded("%s is overloaded" % reply.server))
+            return self.finish(request, self.overloaded(reply.server))
         self.detach(request)
         request.pauses += 1
         self.paused[request] = until
         self.timer = min(self.timer, until)
+
+    def note_item_refusal(self, reply: _Reply) -> None:
+        """Keeps the printable part of the cause that an overload reply may have as its value."""
+        cause = bytes(byte for byte in (reply.value or b"")[:_CAUSE_BYTES_MAX] if 0x20 <= byte < 0x7F).decode()
+        if cause:
+            self.item_refusal = f"{reply.server} refuses items: {cause}; `violet-client health` shows what to do"
+
+    def overloaded(self, server: str) -> Overloaded:
+        return Overloaded(self.item_refusal or "%s is overloaded" % server)
 
     def on_timer(self, now: float) -> None:
         for request in [request for request, until in self.paused.items() if until <= now]:
@@ -1044,6 +1059,8 @@ class _Call:
 
     def cause(self) -> str:
         """What may explain a timeout, as the end of its message."""
+        if self.item_refusal:
+            return " (%s)" % self.item_refusal
         cause = (self.streams.failure if self.streams and self.streams.was_needed else "") or self.send_error
         if not cause and self.last_refusal is not None:
             return " (the outcome is unknown; %s)" % self.last_refusal
@@ -1058,7 +1075,7 @@ class _Call:
 
     def outage(self) -> VioletError:
         if self.overloaded_server:
-            return Overloaded("%s is overloaded" % self.overloaded_server)
+            return self.overloaded(self.overloaded_server)
         return TimedOut("no server replied for %g s%s" % (self.patience, self.cause()))
 
     def abandon(self, error: VioletError) -> None:

@@ -111,7 +111,7 @@ class TimedOut(VioletError):
 
 
 class Overloaded(VioletError):
-    """The servers asked to wait more often than a client does, or not to come back."""
+    """The servers kept shedding the request, or lack the members that an item needs."""
 
 
 class Closed(VioletError, ValueError):

@@ -10,7 +10,7 @@ use crate::exchange::{Backoff, RESEND_AGE_MAX};
 use crate::pipeline::IN_FLIGHT_BYTES_MIN;
 use crate::results::{Error, duplicate_io};
 use crate::udp;
-use crate::wire::{self, Status};
+use crate::wire::{self, Response, Status};
 
 /// Consecutive failures that indicate an outage while other operations are still being retried.
 /// The smallest congestion window holds this many of the largest requests.
@@ -178,13 +178,18 @@ impl Engine {
         now: Duration,
         server: SocketAddr,
         index: usize,
-        wait_ms: Option<i32>,
+        response: &Response<'_>,
     ) {
         // An operation without a flight already has a retry scheduled.
         let Some(number) = self.slots[index].flight else { return };
-        let kind = self.slots[index].kind;
-        if wait_ms.is_none() && (kind.is_item() || kind.is_scan()) && self.skip_backoff(now, server, index) {
-            return;
+        let (kind, wait_ms) = (self.slots[index].kind, response.overload_wait_ms);
+        if wait_ms.is_some() {
+            self.item_refusal.text = None;
+        } else if kind.is_item() || kind.is_scan() {
+            self.item_refusal.note(now, server, response.value.unwrap_or_default().bytes);
+            if self.skip_backoff(now, server, index) {
+                return;
+            }
         }
         let slot = &mut self.slots[index];
         let (policy, is_patient) = (&self.options.policy, self.options.patient);
@@ -204,8 +209,8 @@ impl Engine {
         }
     }
 
-    /// Suspects a node that refuses without naming a wait, as an outnumbered one does. Returns whether the operation has gone on to a
-    /// healthy server, under the same ID.
+    /// Suspects a node that refuses without naming a wait, as one without a quorum does. Returns whether the operation has
+    /// gone on to a healthy server, under the same ID.
     fn skip_backoff(&mut self, now: Duration, from: SocketAddr, index: usize) -> bool {
         let Slot { hash, kind, server: asked, .. } = self.slots[index];
         let refuser = self.router.index(from).unwrap_or(asked);
@@ -226,7 +231,13 @@ impl Engine {
     }
 
     /// Avoids a server that has refused a request on a stream.
-    pub(in crate::pipeline) fn on_stream_overload(&mut self, now: Duration, address: SocketAddr) {
+    pub(in crate::pipeline) fn on_stream_overload(
+        &mut self,
+        now: Duration,
+        address: SocketAddr,
+        cause: &[u8],
+    ) {
+        self.item_refusal.note(now, address, cause);
         if let Some(server) = self.router.index(address) {
             self.suspect(now, server);
         }

@@ -259,11 +259,11 @@ impl<S: StreamSocket> Connection<S> {
         }
     }
 
-    /// Reads and writes what the socket allows, and passes on the replies.
+    /// Reads and writes what the socket allows, and passes on the replies, each with the cause of an item refusal.
     pub(super) fn advance(
         &mut self,
         now: Duration,
-        mut on_reply: impl FnMut(Ticket, Result<Reply<'_>, Status>),
+        mut on_reply: impl FnMut(Ticket, Result<Reply<'_>, Status>, &[u8]),
     ) -> Result<(), Fault> {
         if self.encryption.is_some() && self.process != std::process::id() {
             return Err(Fault::Io(ErrorKind::ConnectionAborted));
@@ -342,7 +342,7 @@ impl<S: StreamSocket> Connection<S> {
         &mut self,
         now: Duration,
         input: &mut [u8],
-        on_reply: &mut impl FnMut(Ticket, Result<Reply<'_>, Status>),
+        on_reply: &mut impl FnMut(Ticket, Result<Reply<'_>, Status>, &[u8]),
     ) -> Result<Option<usize>, Fault> {
         const MALFORMED: Fault = Fault::Io(ErrorKind::InvalidData);
         if let Phase::AwaitingGreeting(keys) = &mut self.phase {
@@ -369,7 +369,7 @@ impl<S: StreamSocket> Connection<S> {
             (Some(request), reply) => {
                 self.awaited_bytes -= request.bytes;
                 self.is_reused = true;
-                on_reply(request.ticket, reply);
+                on_reply(request.ticket, reply, stream::decode_item_refusal(body));
             }
             (None, Err(status)) => return Err(Fault::Refused(status)),
             (None, Ok(_)) if self.is_open() => return Err(MALFORMED),

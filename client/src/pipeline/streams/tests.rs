@@ -377,10 +377,10 @@ fn a_refused_write_tries_each_server_without_a_pause() {
         0 connect n0
         0 n0 gets 1 to start by 5000
         0 connect n1
-        0 Overloaded(n0)
+        0 Overloaded(n0, [])
         0 n1 gets 1 to start by 4999
         0 connect n2
-        0 Overloaded(n1)
+        0 Overloaded(n1, [])
         0 n2 gets 1 to start by 4999
         0 Ok(Stored(7))
     "#]]);
@@ -410,7 +410,7 @@ fn the_greeting_limits_the_value() {
 #[test]
 fn a_node_with_too_many_streams_is_retried() {
     let text = World::new(&[Node::Full], None).set(MIB).text();
-    assert!(text.ends_with("6450 failed: n0 is overloaded or not ready yet\n"), "{text}");
+    assert!(text.ends_with("6450 failed: n0 is overloaded, is not ready yet, or lacks members; `violet-client health` shows which\n"), "{text}");
 }
 
 #[test]
@@ -478,7 +478,7 @@ fn a_tcp_attempt_waits_for_no_stream() {
 #[test]
 fn a_large_read_waits_longer_for_a_crowded_node() {
     let text = World::new(&[Node::Full], None).set(0).text();
-    assert!(text.ends_with("19350 failed: n0 is overloaded or not ready yet\n"), "{text}");
+    assert!(text.ends_with("19350 failed: n0 is overloaded, is not ready yet, or lacks members; `violet-client health` shows which\n"), "{text}");
     let text = World::new(&[Node::Closes], None).set(0).text();
     assert_eq!(text.matches("connect").count(), 1 + CLOSED_ROUNDS_MIN as usize);
 }

@@ -35,7 +35,7 @@ pub(crate) struct Cluster {
     pub(crate) overload_percent: u64,
     pub(crate) caches_overload: bool,
     /// The nodes that refuse item commands as overloaded, and how often they have done so.
-    pub(crate) outnumbered: Vec<SocketAddr>,
+    pub(crate) refusing: Vec<SocketAddr>,
     pub(crate) refusals: usize,
     /// The nodes that answer item commands with "unknown command".
     pub(crate) without_items: Vec<SocketAddr>,
@@ -192,13 +192,11 @@ impl Cluster {
     /// The reply to a request that the node does not execute.
     fn refusal(&mut self, node: SocketAddr, request: &Request<'_>) -> Option<Vec<u8>> {
         let is_item = request.operation.command() == item::COMMAND;
-        if is_item && self.outnumbered.contains(&node) {
+        if is_item && self.refusing.contains(&node) {
             let mut bytes = Vec::new();
-            wire::encode_response(
-                request.format,
-                &Response::of_status(request.id, Status::Overload),
-                &mut bytes,
-            );
+            let value = Some(wire::Value { bytes: b"no majority\n without n9", version: 0 });
+            let response = Response { value, ..Response::of_status(request.id, Status::Overload) };
+            wire::encode_response(request.format, &response, &mut bytes);
             self.refusals += 1;
             return Some(bytes);
         }

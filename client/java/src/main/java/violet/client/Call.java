@@ -22,6 +22,8 @@ final class Call {
     final List<Request> held = new ArrayList<>();
     /** The last ignored refusal or broken stream, for the message of a timeout. */
     String obstacle;
+    /** Which members the last node that refused an item command lacks, for the message of the final error. */
+    String itemRefusal;
     /** Set if the call failed as a whole. */
     RuntimeException failure;
     /** Runs on the I/O thread; null on the caller's own engine. */

@@ -522,18 +522,23 @@ final class Engine {
         }
         overloadedServer = reply.server;
         int waitMs = reply.overloadWaitMs == null ? UNNAMED_WAIT_MS : reply.overloadWaitMs;
-        // The server is starting or outnumbered, or its pause would use up the deadline. Another one may answer now.
+        // The server is starting or lacks members, or its pause would use up the deadline. Another may answer now.
         int code = request.command.code;
         boolean isRefusal = reply.overloadWaitMs == null && (code == Protocol.ITEM || code == Protocol.SCAN);
+        if (!isRefusal) {
+            request.call.itemRefusal = null;
+        } else if (0 < reply.value.length) {
+            request.call.itemRefusal = Replies.itemRefusal(reply);
+        }
         boolean mayMoveOn = isRefusal
             || client.timeouts.isAdaptive() && (reply.overloadWaitMs == null || client.timeouts.shareMs < waitMs);
         int serversMax = Math.min(request.servers.size(), isRefusal ? Integer.MAX_VALUE : Timeouts.DEADLINE_SERVERS);
         if (mayMoveOn && request.skippedPauses < serversMax - 1) {
-            client.router.suspect(request.server(), "it is starting, outnumbered or overloaded");
+            client.router.suspect(request.server(), "it is starting or overloaded, or lacks members");
             request.skippedPauses++;
             resume(request, request.isAlone || !isRefusal);
         } else if (waitMs < 0 || !pause(request, Math.min(waitMs, OVERLOAD_WAIT_MS_MAX))) {
-            fail(request, new OverloadedException(reply.server + " is overloaded"));
+            fail(request, overloaded(reply.server, request.call));
         }
     }
 
@@ -603,7 +608,7 @@ final class Engine {
             } else if (overloadedServer == null) {
                 expired.put(call, timedOut("no server replied for " + client.timeouts.outageMs + " ms", call));
             } else {
-                expired.put(call, new OverloadedException(overloadedServer + " is overloaded"));
+                expired.put(call, overloaded(overloadedServer, call));
             }
         }
         for (Map.Entry<Call, VioletException> entry : expired.entrySet()) {
@@ -631,7 +636,12 @@ final class Engine {
         String why = sendError == null ? "" : " (" + sendError.getMessage() + ")";
         String stream = call.sizeCheck == null ? "" : "; a large value needs a TCP stream, and none was opened";
         String obstacle = call.obstacle == null ? "" : "; " + call.obstacle;
-        return new TimedOutException(what + why + stream + obstacle, sendError);
+        String refusal = call.itemRefusal == null ? "" : "; " + call.itemRefusal;
+        return new TimedOutException(what + why + stream + obstacle + refusal, sendError);
+    }
+
+    private static OverloadedException overloaded(String server, Call call) {
+        return new OverloadedException(call.itemRefusal == null ? server + " is overloaded" : call.itemRefusal);
     }
 
     void onSizeChecked(Call call) {

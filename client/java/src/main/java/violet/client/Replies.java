@@ -13,6 +13,9 @@ import violet.client.Violet.VioletException;
 
 /** Turns a reply into a call's result or exception. */
 final class Replies {
+    /** The most that an error repeats of the cause of an item refusal. No node sends more. */
+    private static final int CAUSE_BYTES_MAX = 400;
+
     private Replies() {}
 
     static boolean succeed(Reply reply) {
@@ -61,6 +64,13 @@ final class Replies {
 
     static String answered(String server, int code) {
         return server + " answered: " + Protocol.REFUSALS.getOrDefault(code, Status.name(code));
+    }
+
+    /** Describes an overload reply whose value says which members the server lacks. */
+    static String itemRefusal(Reply reply) {
+        int length = Math.min(reply.value.length, CAUSE_BYTES_MAX);
+        String cause = new String(reply.value, 0, length, StandardCharsets.US_ASCII).replaceAll("[^ -~]", "");
+        return reply.server + " refuses items: " + cause + "; `violet-client health` shows what to do";
     }
 
     static VioletException malformed(Reply reply) {

@@ -1374,7 +1374,7 @@ public final class Violet implements AutoCloseable {
         }
     }
 
-    /** The servers asked to wait more often than a client does, or not to come back. */
+    /** The servers kept shedding the request, or lack the members that an item needs. */
     public static final class OverloadedException extends VioletException {
         private static final long serialVersionUID = 1;
 

@@ -7,10 +7,10 @@ use crate::pipeline::engine::SingleCall;
 #[test]
 fn a_refusal_costs_no_backoff_and_later_operations_avoid_its_node() {
     for single_call in [None, Some(SingleCall { keeps_id: false })] {
-        for outnumbered in [vec![node(1)], vec![node(2)], vec![node(2), node(3)]] {
+        for refusing in [vec![node(1)], vec![node(2)], vec![node(2), node(3)]] {
             let mut world = routed(5);
             world.engine.start_call(single_call);
-            world.cluster.outnumbered = outnumbered;
+            world.cluster.refusing = refusing;
             let took: Duration = (0..100).map(|_| world.run(1, DISTINCT, 10)).sum();
             assert!(took < FIRST_TIMEOUT, "{took:?}");
             assert!((1..=2).contains(&world.cluster.refusals), "{}", world.cluster.refusals);
@@ -21,7 +21,7 @@ fn a_refusal_costs_no_backoff_and_later_operations_avoid_its_node() {
 #[test]
 fn refused_batches_move_on_as_batches() {
     let mut world = routed(5);
-    world.cluster.outnumbered = vec![node(1), node(2)];
+    world.cluster.refusing = vec![node(1), node(2)];
     assert!(world.run(2_000, DISTINCT, 10) < FIRST_TIMEOUT);
     assert!(world.sent.len() < 2_000 / 4 && world.cluster.asked_plainly.is_empty(), "{}", world.sent.len());
 }
@@ -43,11 +43,15 @@ fn a_refused_write_keeps_its_bytes() {
 #[test]
 fn an_operation_that_all_nodes_refuse_backs_off_and_fails() {
     let mut world = routed(3);
-    world.cluster.outnumbered = world.cluster.members.clone();
+    world.cluster.refusing = world.cluster.members.clone();
     world.submit(Command::Get(b"key"));
     world.drain();
     assert!(matches!(world.errors[..], [Error::Overloaded(_)]), "{:?}", world.errors);
     assert!(world.now.as_secs() == 5 && world.cluster.refusals < 30, "{}", world.cluster.refusals);
+    let text = world.engine.item_refusal.text.clone().unwrap();
+    assert!(text.contains(" refuses items: no majority without n9; "), "{text}");
+    world.engine.start_call(None);
+    assert_eq!(world.engine.item_refusal.text, None);
 }
 
 #[test]
