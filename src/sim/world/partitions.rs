@@ -14,8 +14,8 @@ use violet_core::node::Node;
 const POLL_EVERY: Duration = Duration::from_millis(50);
 /// A silent peer has answered a ping this long after a heal.
 const PINGED_WITHIN: Duration = Duration::from_millis(200);
-/// A link that loses this many datagrams per million drops whole series of pings, so it counts as cut. See "Timing
-/// assumptions" in docs/internals/failure-model.md.
+/// A link that loses this many datagrams per million drops whole series of pings, so it counts as cut.
+/// See "Timing assumptions" in docs/internals/failure-model.md.
 const HEAVY_LOSS: u32 = 700_000;
 
 impl World {

@@ -208,39 +208,44 @@ impl Step<'_, '_> {
 
     fn members_to_deactivate(&mut self, value: &Configuration) -> VecSet<Id> {
         let lost = value.active.iter().filter(|(id, it)| self.is_lost(**id, it.life));
-        let (mut members, mut disputes): (VecSet<Id>, Vec<[Id; 2]>) =
+        let (mut members, mut accusations): (VecSet<Id>, Vec<[Id; 2]>) =
             (lost.map(|(id, _)| *id).collect(), Vec::new());
-        let mut has_failure = false;
         let has_available = value.active.keys().any(|id| self.is_available(*id));
         for (&from, (_, wish)) in &self.state.voting.wishes {
-            let is_active = value.active.contains_key(&from);
+            let may_accuse = value.active.contains_key(&from) || !has_available;
             for &accused in wish.deactivate.iter().filter(|id| value.active.contains_key(id)) {
-                if accused == from || (!self.is_available(accused) && (is_active || !has_available)) {
+                let has_withdrawn =
+                    self.status_of(accused).is_some_and(|it| it.ejected || it.has_handed_off());
+                if accused == from || (may_accuse && has_withdrawn) {
                     members.insert(accused);
-                    has_failure |= self.status_of(accused).is_none_or(|it| !it.ejected && !it.leaving);
-                } else if is_active && self.is_available(from) {
-                    disputes.push([from, accused]);
+                } else if may_accuse {
+                    accusations.push([from, accused]);
                 }
             }
         }
-        if has_failure {
-            // Members that fail together must go together, because each change of the voters restarts the wait for leases.
-            if !std::mem::replace(&mut self.state.voting.has_checked_all, true) {
-                value.active.keys().for_each(|id| self.check(*id));
-            }
-            members.extend(value.active.keys().filter(|id| !self.is_usable(**id)));
+        if accusations.is_empty() {
+            self.state.voting.accused_at = None;
+            return members;
         }
-        disputes.retain(|pair| !pair.iter().any(|id| members.contains(id)));
-        let (now, disputed_at) = (self.turn.now, &mut self.state.voting.disputed_at);
-        *disputed_at = (!disputes.is_empty()).then(|| disputed_at.unwrap_or(now));
-        // The other members' wishes show who is at fault.
-        if disputed_at.is_some_and(|at| self.node.view.base_timeout() / 2 <= now.since(at)) {
+        // Members that fail together must go together, because each change of the voters restarts the wait for leases.
+        if self.state.voting.accused_at.is_none() {
+            value.active.keys().for_each(|id| self.check(*id));
+        }
+        let accused_at = *self.state.voting.accused_at.get_or_insert(self.turn.now);
+        members.extend(value.active.keys().filter(|id| !self.is_usable(**id)));
+        let runs = |id: &Id| {
+            !members.contains(id)
+                && (*id == self.node.me || self.peer(*id).is_some_and(|it| accused_at < it.heard_at()))
+        };
+        accusations.retain(|pair| pair.iter().all(runs));
+        // By now, the other members' wishes show who is at fault.
+        if self.node.view.base_timeout() / 2 <= self.turn.now.since(accused_at) {
             let rank = |id: &Id| {
-                let accusations = disputes.iter().filter(|[_, accused]| accused == id).count();
-                let others = disputes.iter().filter(|pair| pair.contains(id)).flatten();
-                (others.copied().collect::<VecSet<Id>>().len(), accusations, *id)
+                let others = accusations.iter().filter(|pair| pair.contains(id)).flatten();
+                let as_accused = accusations.iter().filter(|[_, accused]| accused == id).count();
+                (others.copied().collect::<VecSet<Id>>().len(), as_accused, *id)
             };
-            members.extend(disputes.iter().flatten().copied().max_by_key(rank));
+            members.extend(accusations.iter().flatten().copied().max_by_key(rank));
         }
         members
     }

@@ -29,11 +29,9 @@ pub(super) struct Voting {
     postponed: Option<(Instant, Id, Ask<Configuration>, VecSet<Id>)>,
     /// The last wish of each member, and its arrival.
     pub(super) wishes: VecMap<Id, (Instant, Wish)>,
-    /// When a member first accused one that this node reaches, and when the first source was reported.
-    pub(super) disputed_at: Option<Instant>,
+    /// When a member first accused another, and when the first source was reported.
+    pub(super) accused_at: Option<Instant>,
     pub(super) sourced_at: Option<Instant>,
-    /// Whether this proposer has pinged all active members in this epoch.
-    pub(super) has_checked_all: bool,
     /// What the founders have reported.
     pub(super) doubts: Doubts,
     proposal: Option<Proposal>,
@@ -137,7 +135,7 @@ impl Step<'_, '_> {
         self.state.voting.wishes.retain(|id, (at, _)| now.since(*at) < valid_for + round_trip(*id));
         match self.state.value.clone() {
             _ if self.state.voting.wishes.is_empty() => {
-                (self.state.voting.disputed_at, self.state.voting.sourced_at) = (None, None);
+                (self.state.voting.accused_at, self.state.voting.sourced_at) = (None, None);
                 None
             }
             Some(value) => self.plan_change(&value),
