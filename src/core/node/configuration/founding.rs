@@ -105,7 +105,8 @@ impl Step<'_, '_> {
             }
         }
         let is_full = |id: Id| self.is_usable(id) && self.status_of(id).is_some_and(|it| it.full);
-        doubts.retain(|id, _| !self.is_gone(*id) && !(is_full(*id) && is_full(self.node.me)));
+        let is_back = |id: Id| is_full(id) && is_full(self.node.me);
+        doubts.retain(|id, _| !self.is_gone(*id) && !is_back(*id));
         self.state.must_store |= doubts != self.state.founding.doubts;
         self.state.founding.doubts = doubts;
     }
@@ -166,10 +167,9 @@ impl Step<'_, '_> {
             voters.iter().filter_map(|id| Some((*id, self.life_of(*id)?))).collect();
         let serving = lives.iter().filter(|(id, _)| self.is_available(**id));
         let active = serving.map(|(id, life)| (*id, Activation { life: *life, since: 1 })).collect();
+        let is_active = |id: &Id| voters.contains(id) && self.is_available(*id);
         let doubts = self.state.voting.doubts.iter();
-        let absent = doubts.filter(|(id, it)| {
-            !(voters.contains(id) && self.is_available(**id)) && !self.is_gone(**id) && !it.is_empty()
-        });
+        let absent = doubts.filter(|(id, it)| !is_active(id) && !self.is_gone(**id) && !it.is_empty());
         let lease_ms = self.lease_needed_ms(voters.iter().copied());
         let mut next = Configuration {
             founded: self.node.clock.latest(self.turn.now).as_nanos().max(self.state.void_until + 1),

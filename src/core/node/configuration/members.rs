@@ -5,7 +5,7 @@ use super::value::{Activation, Configuration, Id, Life};
 use crate::cluster::Peer;
 use crate::replica::state::Leave;
 use violet_base::ids::{Generation, MemberId};
-use violet_base::peer::{MemberStatus, PartitionSet};
+use violet_base::peer::{MemberStatus, Message, PartitionSet};
 use violet_base::time::{Duration, Instant};
 
 /// What the last message of a member has shown.
@@ -79,6 +79,16 @@ impl<'t> Step<'_, 't> {
             .into_iter()
             .filter(|_| id != self.node.me)
             .for_each(|peer| peer.note_asked(self.turn.now));
+    }
+
+    /// Like [`Self::check`], but sends the first ping at once.
+    pub(super) fn ping(&mut self, id: Id) {
+        self.check(id);
+        let is_due =
+            self.is_usable(id) && self.peer(id).is_some_and(|it| it.take_ping(self.turn.now, Duration::ZERO));
+        if let Some(index) = self.index_of(id).filter(|_| is_due && id != self.node.me) {
+            self.node.link.send_message(self.turn, index, &Message::Ping);
+        }
     }
 
     /// The time in which a member answers, as this node sees it.

@@ -229,15 +229,17 @@ impl Step<'_, '_> {
         }
         // Members that fail together must go together, because each change of the voters restarts the wait for leases.
         if self.state.voting.accused_at.is_none() {
-            value.active.keys().for_each(|id| self.check(*id));
+            value.active.keys().for_each(|id| self.ping(*id));
         }
         let accused_at = *self.state.voting.accused_at.get_or_insert(self.turn.now);
+        let runs =
+            |id: &Id| *id == self.node.me || self.peer(*id).is_some_and(|it| accused_at < it.heard_at());
+        let is_early = self.turn.now.since(accused_at) < 2 * self.turn.suspect_after;
+        if is_early && value.active.keys().any(|id| self.is_usable(*id) && !runs(id)) {
+            return members;
+        }
         members.extend(value.active.keys().filter(|id| !self.is_usable(**id)));
-        let runs = |id: &Id| {
-            !members.contains(id)
-                && (*id == self.node.me || self.peer(*id).is_some_and(|it| accused_at < it.heard_at()))
-        };
-        accusations.retain(|pair| pair.iter().all(runs));
+        accusations.retain(|pair| pair.iter().all(|id| runs(id) && !members.contains(id)));
         // By now, the other members' wishes show who is at fault.
         if self.node.view.base_timeout() / 2 <= self.turn.now.since(accused_at) {
             let rank = |id: &Id| {
