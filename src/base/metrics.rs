@@ -195,6 +195,7 @@ metrics! {
         ReadRepairs "read_repairs" "records" "Records sent by read repair."
         ReadRepairsSkipped "read_repairs_skipped" "records" "Read repairs left to anti-entropy because the repair budget was exhausted."
         PartitionsForgotten "partitions_forgotten" "partitions" "Partitions dropped after handoff to all their new replicas."
+        PartitionsRestartedEmpty "partitions_restarted_empty" "partitions" "Partitions whose keys no running member had when this node restarted empty."
         HintsKept "hints_kept" "hints" "Hints stored for an unavailable replica."
         HintsDelivered "hints_delivered" "hints" "Hints acknowledged by their target replica."
         HintsDropped "hints_dropped" "hints" "Hints dropped because they expired or the hint table was full."

@@ -155,11 +155,10 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let options = Options::new(&config, &credentials);
     let admin = config.admin.map(|address| Admin::bind(address, options)).transpose()?;
     let progress = Startup::begin()?;
-    if let Some(parent) = matches.get_one::<u32>("exit-with-parent") {
-        exit_with_parent(*parent)?;
-    }
+    let parent = matches.get_one::<u32>("exit-with-parent");
+    parent.copied().map_or(Ok(()), exit_with_parent)?;
     let mut backoff = resolve::Backoff::default();
-    let (boot, unused) = loop {
+    let (mut boot, unused) = loop {
         admin.iter().for_each(|admin| admin.set_resolving(booted.is_err()));
         match booted {
             Ok(booted) => break booted,
@@ -171,6 +170,7 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
         booted = resolve::try_boot(matches, &mut config, &credentials, clock)?;
     };
     progress.enter(Phase::Loading);
+    boot.is_supervised = parent.is_some();
     let members = boot.members.clone();
     let server = Server::start_with(&config, clock, boot, Arc::clone(&credentials))?;
     if let Some(admin) = &admin {

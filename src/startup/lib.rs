@@ -178,6 +178,8 @@ pub fn boot(
             client_keys,
             read_only_keys,
             members,
+            has_unresolved_seeds: !unknown.is_empty(),
+            is_supervised: false,
             sites,
             log,
             huge_pages: true,

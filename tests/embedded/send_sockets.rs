@@ -34,6 +34,8 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
             members: members.clone(),
             log: None,
             huge_pages: false,
+            has_unresolved_seeds: false,
+            is_supervised: true,
             sites: std::collections::BTreeMap::new(),
         };
         let _guard = crate::FORK_OR_BIND.lock();

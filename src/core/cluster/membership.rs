@@ -56,8 +56,10 @@ use violet_base::ids::{Generation, MemberId};
 use violet_base::sorted::VecMap;
 use violet_base::time::{Duration, Instant};
 
-/// A seed that was not heard yet counts as alive for this long after the start.
+/// A seed that was not heard yet counts as alive for this long after the start, not counting pauses.
 const SEED_GRACE: Duration = Duration::from_secs(5);
+/// The least grace for each seed that a supervisor starts, because the first nodes slow the start of the last.
+const SUPERVISED_GRACE_PER_SEED: Duration = Duration::from_millis(200);
 /// The longest interval between updates of the known members from foca's records.
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// The longest scheduled interval between ticks, so that a pause shows as a gap.
@@ -74,6 +76,8 @@ pub struct Membership {
     timers: Timers,
     rng: StdRng,
     born: Instant,
+    /// The end of [`SEED_GRACE`].
+    grace_until: Instant,
     first_start: Generation,
     /// The cluster ID; 0 if there is none yet.
     cluster: u64,
@@ -133,6 +137,7 @@ impl Membership {
             dialled_at: VecMap::new(),
             rng,
             born: now,
+            grace_until: now + SEED_GRACE,
             first_start: name.generation,
             cluster: 0,
             known: known.collect(),
@@ -166,6 +171,12 @@ impl Membership {
         }
     }
 
+    /// Extends the grace period of the seeds, all of which a supervisor is starting.
+    pub fn await_supervised_seeds(&mut self) {
+        self.grace_until =
+            self.grace_until.max(self.born + SUPERVISED_GRACE_PER_SEED * self.known.len() as u32);
+    }
+
     /// Runs the timers that are due. Call it after handling all queued packets, so that no suspicion expires while its
     /// refutation is queued.
     pub fn tick(&mut self, now: Instant, sends: &mut Vec<(SocketAddr, Vec<u8>)>) {
@@ -174,6 +185,9 @@ impl Membership {
         }
         // The time before the first tick is startup, and does not count as a pause.
         let gap = self.ticked_at.replace(now).map_or(Duration::ZERO, |ticked_at| now.since(ticked_at));
+        if now - gap < self.grace_until {
+            self.grace_until = self.grace_until + gap.saturating_sub(ROUND_EVERY);
+        }
         if self.health.on_round(now, gap) && LONG_GAP <= gap {
             self.note_unrest(now);
             // A member that has marked this node down says so only in reply to a packet. That reply triggers the rejoin.

@@ -33,6 +33,13 @@ impl Turn<'_> {
         self.view.is_available(index, self.now, self.suspect_after)
     }
 
+    /// Whether a member is unreachable that may take writes behind a network partition, now or after a restart.
+    #[must_use]
+    pub fn misses_member(&self) -> bool {
+        let mut members = (0..).zip(self.view.members());
+        members.any(|(index, member)| !self.is_usable(index) && !member.has_left() && !member.peer.is_guess())
+    }
+
     /// The RTT to a member; zero if unknown.
     #[must_use]
     pub fn round_trip(&self, member: MemberId) -> Duration {

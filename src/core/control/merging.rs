@@ -33,7 +33,7 @@ const MEETING_TTL: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Merging {
     /// `merge-clusters=on`.
-    is_requested: bool,
+    pub(super) is_requested: bool,
     /// Whether this process found no stored state.
     started_empty: bool,
     /// See [`History::founded_by`].
@@ -49,6 +49,8 @@ pub(super) struct Merging {
 #[derive(Debug, Default)]
 struct Meeting {
     start: Generation,
+    /// The cluster ID in its last gossip.
+    cluster: u64,
     heard_at: Instant,
     asked_at: Instant,
     refused_since: Option<Instant>,
@@ -156,12 +158,8 @@ impl Control {
             || self.merging.has_agreed(now, theirs.cluster);
         if !is_admitted && self.holdings(now) != Holdings::Empty {
             self.bar(sender.id, Some(start));
-            let meeting = self.merging.meeting(now, sender.address, start);
-            if ASK_EVERY <= now.since(meeting.asked_at) {
-                meeting.asked_at = now;
-                let history = self.history_for(now, sender.address, start, theirs.cluster);
-                self.send_history(sender.address, History { wants_answer: true, ..history }, outbox);
-            }
+            self.merging.meeting(now, sender.address, start).cluster = theirs.cluster;
+            self.request_history(now, sender.address, outbox);
             return false;
         }
         if !is_admitted {
@@ -169,6 +167,25 @@ impl Control {
         }
         self.end_meeting(sender.id, sender.address);
         true
+    }
+
+    /// Asks again each process that is kept out without a refusal. A greeting may be lost, or the clusters may have merged
+    /// through other members, and the next gossip of that process can be a whole round of probes away.
+    pub(super) fn repeat_history_requests(&mut self, now: Instant, outbox: &mut Outbox) {
+        let is_open = |it: &Meeting| it.refused_since.is_none() && now.since(it.heard_at) < MEETING_TTL;
+        let open = self.merging.meetings.iter().filter(|(_, meeting)| is_open(meeting));
+        for address in Vec::from_iter(open.map(|(address, _)| *address)) {
+            self.request_history(now, address, outbox);
+        }
+    }
+
+    fn request_history(&mut self, now: Instant, address: SocketAddr, outbox: &mut Outbox) {
+        let meeting = self.merging.meetings.get_mut(&address);
+        let Some(meeting) = meeting.filter(|it| ASK_EVERY <= now.since(it.asked_at)) else { return };
+        meeting.asked_at = now;
+        let Meeting { start, cluster, .. } = *meeting;
+        let history = self.history_for(now, address, start, cluster);
+        self.send_history(address, History { wants_answer: true, ..history }, outbox);
     }
 
     /// Handles the history in a member's signed greeting.
@@ -259,7 +276,7 @@ impl Control {
         }
     }
 
-    fn holdings(&self, now: Instant) -> Holdings {
+    pub(super) fn holdings(&self, now: Instant) -> Holdings {
         if 0 < self.node.member_reports.live_bytes() {
             return Holdings::Data;
         }

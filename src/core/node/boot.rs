@@ -29,6 +29,10 @@ pub struct Boot {
     pub read_only_keys: Vec<AccessKey>,
     /// The seed addresses, which may include this node's.
     pub members: Vec<SocketAddr>,
+    /// The seed list has names that have not resolved.
+    pub has_unresolved_seeds: bool,
+    /// A supervisor starts all members and lists them as seeds, so no other node can know this one.
+    pub is_supervised: bool,
     /// The sites given in the seed list.
     pub sites: BTreeMap<SocketAddr, Site>,
     /// The log, if data is persisted.
@@ -70,4 +74,6 @@ pub struct Identity {
     pub separate_cluster: String,
     /// The directory comes from another cluster, whose addresses must not be used.
     pub is_split_off: bool,
+    /// A running cluster knew an earlier process with this member ID.
+    pub has_predecessor: bool,
 }

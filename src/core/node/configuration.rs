@@ -6,6 +6,7 @@
 
 mod copies;
 mod founding;
+mod hold;
 mod leases;
 mod members;
 mod message;
@@ -100,6 +101,8 @@ struct State {
     are_claims_stale: bool,
     surveys: survey::Surveys,
     founding: founding::Founding,
+    /// The end of the [`hold`].
+    held_until: Option<Instant>,
     published: publishing::Published,
     contacts: VecMap<Id, members::Contact>,
     /// The members that have left or were forgotten.
@@ -321,6 +324,7 @@ impl Step<'_, '_> {
     /// Decides whether this node needs a configuration, and whether its own still counts.
     fn review_mode(&mut self) {
         self.state.is_timed = self.timed_for().is_some();
+        self.review_hold(self.state.is_timed);
         if self.state.is_timed {
             self.discard(true);
             self.state.must_store |= !std::mem::replace(&mut self.state.founding.has_timed_items, true);

@@ -10,7 +10,7 @@
 //! bulk response with records waits for the fsync too, for up to 10 s, after which its connection is closed. One
 //! without records does not, so a client can learn that a node's disk has failed.
 
-use crate::outbox::{Outbox, Send, Timed};
+use crate::outbox::{Bundling, Outbox, Send, Timed};
 use std::sync::Arc;
 use violet_base::metrics::Metric;
 use violet_base::sync::Mutex;
@@ -85,6 +85,10 @@ impl CommitQueue {
     #[inline(never)]
     pub fn around(&self, outbox: &mut Outbox, handler: impl FnOnce(&mut Outbox)) {
         let (first, first_timed) = (outbox.begin_handler(), outbox.next_timed());
+        // A staged message gets its sequence number after the wait. Otherwise its receiver would take the gap for packet loss.
+        if outbox.bundling() == Bundling::Off {
+            outbox.set_bundling(Bundling::Bursts);
+        }
         handler(outbox);
         let offset = self.required(outbox);
         if self.log.durable_offset() < offset {
@@ -147,6 +151,14 @@ mod tests {
     use violet_base::metrics::Metrics;
     use violet_base::time::{Duration, Instant};
     use violet_store::log::{Entry, Outcome, Times, Writer};
+
+    #[test]
+    fn a_handler_stages_its_messages_so_that_they_are_numbered_when_they_leave() {
+        let queue = CommitQueue::of(&Arc::new(Log::new(1 << 20, 6).in_sync_mode(true))).expect("sync mode");
+        let mut outbox = Outbox::new(Metrics::default().sheet());
+        outbox.set_bundling(Bundling::Off);
+        queue.around(&mut outbox, |outbox| assert_eq!(outbox.bundling(), Bundling::Bursts));
+    }
 
     #[test]
     fn a_full_queue_sheds_writes_then_drops_replies_and_empties_in_order() {

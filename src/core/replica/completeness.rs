@@ -36,6 +36,8 @@ pub struct Completeness {
     refused_until: AtomicU64,
     /// See [`Completeness::is_salvaged`].
     is_salvaged: AtomicBool,
+    /// See [`Completeness::has_restarted_empty`].
+    has_restarted_empty: AtomicBool,
     /// See [`Completeness::losses`].
     losses: Mutex<BTreeMap<u16, u64>>,
     orphans: Mutex<Orphans>,
@@ -74,6 +76,17 @@ impl Completeness {
     /// See [`Completeness::is_salvaged`].
     pub fn set_salvaged(&self, is_salvaged: bool) {
         self.is_salvaged.store(is_salvaged, Ordering::Release);
+    }
+
+    /// Whether this process started without data, although its cluster knew an earlier one.
+    #[must_use]
+    pub fn has_restarted_empty(&self) -> bool {
+        self.has_restarted_empty.load(Ordering::Relaxed)
+    }
+
+    /// See [`Completeness::has_restarted_empty`].
+    pub fn note_restarted_empty(&self) {
+        self.has_restarted_empty.store(true, Ordering::Relaxed);
     }
 
     /// The incomplete copies.

@@ -207,13 +207,23 @@ impl ReplicaStates {
         }
     }
 
-    /// Lifts the fence and returns its duration, unless a new round has begun.
+    /// Adds a member to the catch-up after a healed partition. Returns `false` if there is none, so that the member needs a new one.
+    pub fn extend_catch_up(&self, member: MemberId) -> bool {
+        let mut history = self.history.lock();
+        let is_running = self.condition().fence == Some(SyncReason::Reconnected);
+        if is_running {
+            history.catch_up.add(member);
+        }
+        is_running
+    }
+
+    /// Lifts the fence and returns its duration, unless a new round has begun or this one was extended.
     ///
     /// # Panics
     /// If the round is not [complete](Progress::Complete).
     pub fn end_catch_up(&self, now: Instant, round: u64) -> Option<Duration> {
         let history = self.history.lock();
-        (history.catch_up.round == round).then(|| {
+        (history.catch_up.round == round && !history.catch_up.is_extended).then(|| {
             assert!(history.catch_up.waits_only_for(|_| false), "the fence is lifted with hints outstanding");
             self.apply(&history, Event::CaughtUp(history.catch_up.completions));
             now.since(history.catch_up.since)
@@ -294,6 +304,11 @@ impl ReplicaStates {
             history.absent_since = now;
         }
         has_changed
+    }
+
+    /// Enters or leaves [`Service::Superseded`]. The node then stays ejected until [`SyncReason::Readmitted`].
+    pub fn set_superseded(&self, is_superseded: bool) {
+        self.apply(&self.history.lock(), Event::Superseded(is_superseded));
     }
 
     /// Sets the [`Network`] state from the latest isolation check. `connected_at` is the last contact with the majority.

@@ -16,6 +16,7 @@ use std::fmt::Write;
 use violet_base::ids::Version;
 use violet_base::time::{Duration, Instant};
 use violet_core::requests::strict::status::StrictStatus;
+use violet_store::storage::Tombstone;
 use violet_store::storage::digest::ALL_LEAVES;
 use violet_wire::Key;
 
@@ -221,7 +222,8 @@ fn records(
     held
 }
 
-/// Describes the keys on which a partition's replicas differ. `None` if all differences predate a replica's wipeout.
+/// Describes the keys on which a partition's replicas differ. `None` if all differences predate a replica's wipeout, or are
+/// tombstones of expired items that the other replicas have collected. Those do not copy them back, and an absence can hold them.
 fn difference(hosts: &[Host], replicas: &[usize], partition: u16) -> Option<String> {
     let floor = replicas.iter().map(|node| hosts[*node].wiped_at()).max().unwrap_or(0);
     let mut held = records(hosts, replicas, partition, floor);
@@ -230,7 +232,16 @@ fn difference(hosts: &[Host], replicas: &[usize], partition: u16) -> Option<Stri
         marks.len() == replicas.len() && distinct.len() == 1
     };
     held.retain(|_, marks| !agree(marks));
-    if held.is_empty() && 0 < floor {
+    let is_collected = |marks: &BTreeMap<usize, Mark>| {
+        let lacking = replicas.iter().filter(|node| !marks.contains_key(node));
+        let purged_until = lacking
+            .filter_map(|node| Some(hosts[*node].process.as_ref()?.node.replica().purged_until()))
+            .min();
+        marks.values().all(|&(version, is_removed)| {
+            is_removed && Tombstone::of(version) == Tombstone::Expiry && Some(version.time) <= purged_until
+        })
+    };
+    if held.values().all(is_collected) && (0 < floor || !held.is_empty()) {
         return None;
     }
     let mut line = format!("replicas {replicas:?} of partition {partition} differ:");

@@ -4,8 +4,8 @@
 //! value is unique and a key gets few writes, so no overwrite hides a loss.
 //!
 //! Invariant: a verdict follows from the settings, the injected faults and the clients' replies, never from a node's state.
-//! Two things are observed, and each only narrows an exception: [`Write::is_shadowed`], because the manual makes a default
-//! `load` depend on tombstone GC, and [`Write::refreshes`].
+//! One thing is observed, and it only narrows an exception: [`Write::is_shadowed`], because the manual makes a default
+//! `load` depend on tombstone GC.
 
 mod exception;
 mod exceptions;
@@ -88,8 +88,6 @@ pub struct Write {
     pub reply: Reply,
     /// The last read that returned its value before it was replaced. In a cache, that may have written it again.
     pub last_hit: Option<Window>,
-    /// The reads that may have found its value, and during which their node refreshed a record.
-    pub refreshes: Vec<Refresh>,
     /// Its index among the writes of its key, or that of the write whose value it loads.
     pub value: usize,
     /// The replicas of its key, in the placement that its client would get.
@@ -109,22 +107,12 @@ impl Write {
             window: Window { since, until: Instant::FAR },
             reply: Reply::Unknown,
             last_hit: None,
-            refreshes: Vec::new(),
             value,
             replicas: Vec::new(),
             is_reload: false,
             is_shadowed: false,
         }
     }
-}
-
-/// A read in a cache that may have written a value again.
-#[derive(Clone, Copy, Debug)]
-pub struct Refresh {
-    /// The node that was asked.
-    pub via: usize,
-    /// Until its reply.
-    pub window: Window,
 }
 
 /// One read that was answered.

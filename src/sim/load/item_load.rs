@@ -138,13 +138,14 @@ impl ItemLoad {
     }
 
     /// Checks the history. `is_exact` says whether a time has the promise of atomicity. No clock was moved before `steady_until`.
-    /// With `may_refuse`, only the commands at rest must be answered.
+    /// With `may_refuse`, only the commands at rest must be answered. Replicas may disagree on an expiry for `expiry_lag`.
     #[must_use]
     pub fn check(
         &self,
         is_exact: impl Fn(Window) -> bool,
         steady_until: Instant,
         may_refuse: bool,
+        expiry_lag: Duration,
     ) -> Vec<Violation> {
         let are_exact = |a: &Call, b: &Call| {
             is_exact(Window { since: a.invoked.min(b.invoked), until: a.ended_at().max(b.ended_at()) })
@@ -185,7 +186,7 @@ impl ItemLoad {
                 if missed_at < store.invoked + TTL && has_steady_clocks {
                     fail("nothing expires early", call, store);
                 } else if let Some(later) = others
-                    .find(|it| missed_at < it.invoked && it.ended_with("HD").is_some())
+                    .find(|it| missed_at + expiry_lag < it.invoked && it.ended_with("HD").is_some())
                     .filter(|later| later.ended_at() < steady_until && are_exact(store, later))
                 {
                     fail("an expired item stays absent", later, call);

@@ -251,7 +251,6 @@ fn histories_that_reach_documented_exceptions_pass() {
     for (script, exception) in [
         (include_str!("../scenarios/stale_read_while_holders_are_down.txt"), "copies-unavailable"),
         (include_str!("../scenarios/stale_read_beside_former_fallback.txt"), "copies-unavailable"),
-        (include_str!("../scenarios/cache_majority_undoes_write.txt"), "cache-refresh"),
     ] {
         let played = play(script).expect("a script");
         assert!(
@@ -282,10 +281,7 @@ fn a_late_retry_of_a_read_may_refresh_a_key_between_wipeouts() {
 #[test]
 fn a_minority_of_a_cache_refreshes_nothing() {
     let findings = passing_run(83_100_071).findings;
-    assert!(
-        0 < findings.script_reads && !findings.exceptions.to_string().contains("cache-refresh"),
-        "{findings:?}"
-    );
+    assert!(0 < findings.script_reads, "{findings:?}");
 }
 
 /// One replica has restarted empty, one is paused, and the worker of the third stalls for longer than `suspect-after-ms`.

@@ -23,7 +23,8 @@
 //! resurrect the deleted value. [`join`] merges two records.
 //!
 //! **Merging** is a semilattice join, so replicas converge whatever the order and number of merges. Two limits weaken
-//! that, and all replicas apply them alike. *The cap* (16 values, 60,000 bytes) refuses a write, but a merge drops the oldest values. They count as
+//! that, and all replicas apply them alike. *The cap* (16 values, 60,000 bytes) refuses a write, but a merge drops the oldest values, so a
+//! coordinator that misses a member [leaves room](Siblings::leaves_room_for_merges). Dropped values count as
 //! superseded from then on, so a set's history only grows, and replicas that keep exchanging sets converge. *Pruning*
 //! (60 writers) drops the least recently used writers from the version vector, but never the writer of a current value.
 //! A replica that was offline while 60 other writers appeared can then resurrect a superseded value, and merges are no
@@ -73,6 +74,12 @@ const VALUES_BYTES_MAX: usize = SET_BYTES_MAX - HEAD_BYTES_MAX;
 /// dropped. So there is room for one more value of any length.
 const NEWER_BYTES_MAX: usize = VALUES_BYTES_MAX - VALUE_OVERHEAD_BYTES - VALUE_BYTES_MAX;
 
+/// The most sides of a network partition whose sets merge without loss.
+const SIDES_MAX: usize = 3;
+/// What several values may take on one side, because each other side may have one of the largest size.
+const SIDE_BYTES_MAX: usize = NEWER_BYTES_MAX - (SIDES_MAX - 1) * (VALUE_OVERHEAD_BYTES + VALUE_BYTES_MAX);
+
+const _: () = assert!(SIDES_MAX * SIDE_BYTES_MAX <= NEWER_BYTES_MAX);
 const _: () = assert!(1 + DOT_BYTES + WRITERS_MAX * DOT_BYTES <= CONTEXT_BYTES_MAX);
 const _: () = assert!(SIBLINGS_MAX <= WRITERS_MAX && WRITERS_MAX <= u8::MAX as usize);
 
@@ -340,6 +347,13 @@ impl Siblings {
         let updated = self.add(context, value, writer, time);
         let is_kept = |dot: &Dot| context.covers(*dot) || updated.siblings.values.contains_key(dot);
         if self.values.keys().all(is_kept) { Ok(updated) } else { Err(Refused::Full) }
+    }
+
+    /// Whether this set stays within the cap when it is merged with two others for which that holds too.
+    #[must_use]
+    pub fn leaves_room_for_merges(&self) -> bool {
+        let bytes: usize = self.values.values().map(Written::encoded_bytes).sum();
+        self.len() <= 1 || (self.len() <= SIBLINGS_MAX / SIDES_MAX && bytes <= SIDE_BYTES_MAX)
     }
 
     /// [`Self::update`] without its checks.

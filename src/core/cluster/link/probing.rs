@@ -40,7 +40,10 @@ impl Link {
             let peer = &member.peer;
             let is_due = match is_large {
                 _ if peer.lateness.is_accused() => false,
-                _ if !is_measured(peer, is_large) => !is_large || self.common.control.take(turn.now, 1, true),
+                _ if !is_measured(peer, is_large) => {
+                    // A member drops a probe that does not name its generation.
+                    !is_large || (peer.generation() != 0 && self.common.first_probes.take(turn.now, 1, false))
+                }
                 true => {
                     // Rounds may be skipped. The first probes go out together, so the intervals differ by member.
                     let rounds = if peer.is_far() { MEASURE_ONE_IN } else { ROUNDS_PER_MEMBER * count };

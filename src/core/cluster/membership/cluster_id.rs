@@ -14,7 +14,7 @@
 //! decide. An empty node therefore never replaces a cluster's ID.
 
 use super::compare::{Comparison, KIND_FOCA};
-use super::{FocaRuntime, ListingReason, Membership, Name, SEED_GRACE};
+use super::{FocaRuntime, ListingReason, Membership, Name};
 use foca::{Codec, Member, PostcardCodec};
 use std::net::SocketAddr;
 use violet_base::ids::{Generation, MemberId};
@@ -128,8 +128,7 @@ impl Membership {
         let is_unseen_seed = |one: ClusterTag| one.start == 0 && one.is_listed;
         let list_each_other = mine.is_listed && theirs.is_listed;
         // The seeds may be gone permanently. Joining processes that know this address is better than staying alone.
-        let is_alone =
-            self.foca.num_members() == 0 && self.expects_others() && SEED_GRACE <= now.since(self.born);
+        let is_alone = self.foca.num_members() == 0 && self.expects_others() && self.grace_until <= now;
         let has_same_id = theirs.cluster != 0 && theirs.cluster == self.cluster;
         has_same_id
             || is_known
@@ -269,9 +268,18 @@ mod tests {
         one.merge_cluster_id(7);
         one.merge_cluster_id(8);
         assert!(one.is_same_cluster(at(101), address(2), 100, theirs), "a matching ID is enough");
-        let later = at(100) + SEED_GRACE + Duration::from_millis(1);
+        let later = at(100) + super::super::SEED_GRACE + Duration::from_millis(1);
         assert!(process(&[1, 3]).is_same_cluster(later, address(2), 100, theirs), "no seed is reachable");
         assert!(!process(&[1]).is_same_cluster(later, address(2), 100, theirs), "a standalone node");
+    }
+
+    #[test]
+    fn a_starved_node_keeps_its_seeds() {
+        let theirs = ClusterTag { start: 50, is_listed: true, cluster: 7, replicas: 0 };
+        let mut starved = process(&[1, 3]);
+        [100, 120].into_iter().for_each(|seconds| starved.tick(at(seconds), &mut Vec::new()));
+        assert!(!starved.is_same_cluster(at(121), address(2), 100, theirs));
+        assert!(starved.is_same_cluster(at(126), address(2), 100, theirs));
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! would come back by gossip.
 
 use super::compare::record_packets;
-use super::{MemberState, Membership, Name, REFRESH_EVERY, SEED_GRACE};
+use super::{MemberState, Membership, Name, REFRESH_EVERY};
 use foca::{Incarnation, Member, State};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -378,7 +378,7 @@ impl Membership {
 
     /// Seeds and recalled members are down once another member has their address or the grace period ends.
     fn review_unconfirmed(&mut self, now: Instant, records: &[Member<Name>]) {
-        let is_grace = now.since(self.born) < SEED_GRACE;
+        let is_grace = now < self.grace_until;
         let is_taken = |address| records.iter().any(|record| record.id().address == address);
         self.withdraw_seeds(now, is_taken);
         for known in self.known.values_mut().filter(|known| known.listing_reason != ListingReason::Member) {

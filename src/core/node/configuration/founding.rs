@@ -132,6 +132,7 @@ impl Step<'_, '_> {
     /// A new node takes the proposer's word, because its seeds may include members that the cluster has removed.
     pub(super) fn may_vote_on_founding(&self) -> bool {
         self.node.states.condition().has_joined()
+            && self.state.held_until.is_none()
             && (self.state.founding.listed.is_none() || self.lacking_founders().is_none())
     }
 

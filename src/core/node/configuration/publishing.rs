@@ -138,6 +138,7 @@ impl Step<'_, '_> {
         let (suspended_at, lease_until) = (guard.suspended_at(), self.lease_until());
         let published = &mut self.state.published;
         let until = match self.state.needs_none {
+            _ if self.state.held_until.is_some() => Instant::ZERO,
             true if is_serving => {
                 published.grace_until = now + self.node.view.base_timeout();
                 Instant::FAR
@@ -183,6 +184,7 @@ impl Step<'_, '_> {
                 && !is_founding
                 && lease_until + timeout < now,
             is_catching_up: state.value.is_some() && !published.has_caught_up && !is_founding,
+            is_held: state.held_until.is_some(),
             refusal,
             absent,
         };

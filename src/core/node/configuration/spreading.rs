@@ -156,6 +156,7 @@ impl Step<'_, '_> {
         }
         let (now, old) = (self.turn.now, self.state.value.take());
         self.forget_older_lives(old.as_deref(), &new);
+        self.review_hold(true);
         let (was, is) = (old.as_ref().and_then(|old| self.activation(old)), self.activation(&new));
         let state = &mut *self.state;
         match &old {

@@ -3,6 +3,7 @@
 //! Invariant: a node keeps its life only together with its votes, and its current copies only if every write that it has
 //! acknowledged was fsynced.
 
+use super::hold::HOLD_FOR;
 use super::leases::Grants;
 use super::message::Doubts;
 use super::value::{Configuration, Id, Life};
@@ -28,6 +29,7 @@ struct Stored {
     listed: Option<VecSet<Id>>,
     doubts: Doubts,
     has_timed_items: bool,
+    is_held: bool,
 }
 
 impl Configurator {
@@ -58,7 +60,9 @@ impl Configurator {
     }
 
     fn restore(&self, now: Instant, state: &mut State, stored: Stored) {
-        let Stored { life, void_until, value, acceptor, current, listed, doubts, has_timed_items } = stored;
+        let Stored { life, void_until, value, acceptor, current, listed, doubts, has_timed_items, is_held } =
+            stored;
+        state.held_until = (is_held && self.is_on).then_some(now + HOLD_FOR);
         (state.void_until, state.value) = (void_until, value.map(Arc::new));
         (state.founding.listed, state.founding.doubts) = (listed, doubts);
         state.founding.has_timed_items = has_timed_items;
@@ -88,6 +92,7 @@ impl Configurator {
             listed: state.founding.listed.clone(),
             doubts: state.founding.doubts.clone(),
             has_timed_items: state.founding.has_timed_items,
+            is_held: state.held_until.is_some(),
         };
         postcard::to_extend(&stored, Vec::new()).expect("a vector takes any length")
     }

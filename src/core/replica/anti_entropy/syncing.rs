@@ -7,6 +7,7 @@
 use super::{Item, Local, State, status_of};
 use crate::cluster::Turn;
 use crate::replica::state::sync_guard::Source;
+use violet_base::metrics::Metric;
 use violet_base::time::Duration;
 
 /// The longest wait for all members to adopt the layout.
@@ -86,7 +87,7 @@ impl State {
         }
     }
 
-    /// Records the origin of a copy that was just synced, and whether its partition is orphaned.
+    /// Records the origin of a copy that was just synced, and whether its partition is orphaned or has restarted empty.
     fn note_descent(
         &self,
         local: &Local,
@@ -100,6 +101,13 @@ impl State {
             let copied = turn.view.other_replicas(partition).filter(|index| is_source(*index));
             copied.filter_map(|index| self.partners.get(&turn.view.member(index).id)?.items.get(&partition))
         };
+        let started = local.clock.time_at(local.states.started_at()).as_nanos();
+        let is_new = |item: &Item| item.origin.map_or(!item.is_served, |origin| started <= origin);
+        let is_first_sync =
+            completeness.origin(partition).is_none() && !local.states.condition().has_been_in_sync();
+        if completeness.has_restarted_empty() && is_first_sync && !is_orphan && sources().all(is_new) {
+            turn.outbox.count(Metric::PartitionsRestartedEmpty);
+        }
         let serving = sources().filter(|item| item.is_served).filter_map(|item| item.origin).min();
         completeness.on_synced(
             partition,

@@ -19,9 +19,11 @@ pub(super) struct CatchUp {
     pub(super) completions: Completions,
     /// The most up-to-date kind of member that has answered.
     pub(super) answered_by: Option<Responder>,
+    /// A member was added after the last poll.
+    pub(super) is_extended: bool,
     known: VecSet<MemberId>,
-    /// Members whose frames were dropped as stale. They are running, even if gossip has them down.
-    stale: VecSet<MemberId>,
+    /// Members that were added, or whose frames were dropped as stale. They are running, even if gossip has them down.
+    running: VecSet<MemberId>,
     /// Members that may have hints, with their unanswered polls; `None` before the first poll.
     waiting: Option<VecMap<MemberId, u32>>,
 }
@@ -66,8 +68,9 @@ impl CatchUp {
             since,
             completions: Completions::Complete,
             answered_by: None,
+            is_extended: false,
             known: VecSet::new(),
-            stale: VecSet::new(),
+            running: VecSet::new(),
             waiting: None,
         }
     }
@@ -80,7 +83,8 @@ impl CatchUp {
         awaited: &VecSet<MemberId>,
         has_joined: bool,
     ) -> Progress {
-        members.extend(&self.stale);
+        members.extend(&self.running);
+        self.is_extended = false;
         let adds_members = self.waiting.is_none() || !has_joined;
         let waiting = self.waiting.get_or_insert_default();
         // A new process that has had no answer cannot tell dead members from its own isolation.
@@ -125,8 +129,14 @@ impl CatchUp {
     }
 
     pub(super) fn on_stale_frame(&mut self, member: MemberId) {
-        self.stale.insert(member);
+        self.running.insert(member);
         self.keep_polling(member);
+    }
+
+    pub(super) fn add(&mut self, member: MemberId) {
+        self.running.insert(member);
+        self.waiting.iter_mut().for_each(|waiting| _ = waiting.insert(member, 0));
+        self.is_extended = true;
     }
 
     fn keep_polling(&mut self, member: MemberId) {

@@ -56,6 +56,8 @@ pub enum Service {
     Active,
     /// Coordinators skip this node because it is slow or impaired.
     Ejected,
+    /// It is ejected and refuses all requests, because it started empty and an older cluster lists it.
+    Superseded,
 }
 
 /// See [`crate::cluster::isolation`].
@@ -123,6 +125,7 @@ pub(super) enum Event {
     Join(Join),
     Leave { from: Leave, to: Leave },
     Ejected,
+    Superseded(bool),
     Network(Network),
     Directory(Directory),
 }
@@ -164,10 +167,16 @@ impl Condition {
             Event::Join(Join::Joined) if self.is_fenced() || self.is_unverified() => {}
             Event::Join(join) if !self.has_joined() => next.join = join,
             Event::Leave { from, to } if self.leave == from => next.leave = to,
-            Event::Ejected => next.service = Service::Ejected,
+            Event::Ejected if !self.is_superseded() => next.service = Service::Ejected,
+            Event::Superseded(true) => next.service = Service::Superseded,
+            Event::Superseded(false) if self.is_superseded() => next.service = Service::Ejected,
             Event::Network(network) => next.network = network,
             Event::Directory(directory) => next.directory = directory,
-            Event::AllPartitionsSynced | Event::Join(_) | Event::Leave { .. } => {}
+            Event::AllPartitionsSynced
+            | Event::Join(_)
+            | Event::Leave { .. }
+            | Event::Ejected
+            | Event::Superseded(false) => {}
         }
         self.check(event, next);
         next
@@ -221,7 +230,20 @@ impl Condition {
     /// See [`Service::Ejected`].
     #[must_use]
     pub fn is_ejected(self) -> bool {
-        self.service == Service::Ejected
+        self.service != Service::Active
+    }
+
+    /// See [`Service::Superseded`].
+    #[must_use]
+    pub fn is_superseded(self) -> bool {
+        self.service == Service::Superseded
+    }
+
+    /// Whether the node takes requests from clients, if only to forward them.
+    #[inline]
+    #[must_use]
+    pub fn accepts_requests(self) -> bool {
+        self.has_joined() && !self.is_superseded()
     }
 
     /// See [`Network::Isolated`].

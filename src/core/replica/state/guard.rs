@@ -60,6 +60,8 @@ pub struct Standing {
     pub forwards: bool,
     /// Whether the node has yet to become active, or to make its copies current.
     pub is_catching_up: bool,
+    /// Whether items wait because the node has started empty, and a former cluster may still call it.
+    pub is_held: bool,
 }
 
 /// The unavailable replicas that an item write waits for.

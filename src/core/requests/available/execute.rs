@@ -167,9 +167,11 @@ impl RequestContext {
             let writer = Dot::writer_after(version.writer, losses);
             let (siblings, dot) = match &context {
                 Some(context) => match siblings.update(context, value, writer, version.time) {
-                    Ok(updated) => (updated.siblings, Some(updated.dot)),
+                    Ok(updated) if updated.siblings.leaves_room_for_merges() || !turn.misses_member() => {
+                        (updated.siblings, Some(updated.dot))
+                    }
                     Err(Refused::Context) => return None,
-                    Err(Refused::Full) => {
+                    Ok(_) | Err(Refused::Full) => {
                         let seen = meta.map(|meta| meta.version).unwrap_or_default();
                         executed = Executed::Failed { status: CONFLICT, seen };
                         return None;

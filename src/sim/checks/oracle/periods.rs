@@ -9,8 +9,6 @@ use violet_base::time::{Duration, Instant};
 
 /// After a fault has ended, the nodes have delivered their hints and merged their layouts within this time.
 pub(super) const RECOVERED_WITHIN: Duration = Duration::from_secs(10);
-/// A node suspects an absent member this long after `suspect-after-ms` at the latest.
-const SUSPECTED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Exceptions<'_> {
     /// The lowest replica count during a window. A count applies until the change to the next one has settled.
@@ -57,33 +55,6 @@ impl Exceptions<'_> {
             let separated = (0..self.nodes).filter(|peer| partitions().any(|it| it.separates(node, *peer)));
             separated.chain(self.nodes_out(window)).collect()
         })
-    }
-
-    /// Whether a node may have counted on more than half of the members that have not left, at some time in a window.
-    pub(super) fn may_reach_majority(&self, node: usize, window: Window) -> bool {
-        let noticed_within = Duration::from_millis(self.config.suspect_after_ms) + SUSPECTED_WITHIN;
-        let covers =
-            |fault: Window| fault.since + noticed_within <= window.since && window.until <= fault.until;
-        let is_absent = |peer: usize| {
-            self.faults
-                .outages
-                .iter()
-                .any(|it| it.node == peer && it.kind != OutageKind::Impaired && covers(it.window))
-                || self
-                    .faults
-                    .partitions
-                    .iter()
-                    .any(|it| it.separates(node, peer) && covers(it.until(it.healed)))
-        };
-        let has_left = |peer: usize| {
-            self.faults
-                .left
-                .iter()
-                .chain(&self.faults.forgotten)
-                .any(|it| it.0 == peer && it.1 <= window.until)
-        };
-        let (absent, present): (Vec<_>, Vec<_>) = (0..self.nodes).partition(|peer| is_absent(*peer));
-        absent.into_iter().filter(|peer| !has_left(*peer)).count() < present.len()
     }
 
     /// A fault and the recovery from it, which a further fault in that time holds up.

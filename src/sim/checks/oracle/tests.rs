@@ -213,26 +213,3 @@ fn a_value_counts_as_stored_when_a_read_in_a_cache_refreshes_it() {
         );
     }
 }
-
-#[test]
-fn only_a_later_refresh_on_a_majority_that_may_lack_a_write_undoes_it() {
-    let cache = Config { when_full: WhenFull::Evict, ..config(32) };
-    let mut split = FaultLog::default();
-    let blocked = [(2, 0), (2, 1), (0, 2), (1, 2)].into();
-    split.partitions.push(Partition { healed: at(50), ..Partition::new(blocked, at(20)) });
-    for (faults, written, refresh, claim) in [
-        (&split, 30, Some((0, 40)), "cache-refresh"),
-        (&split, 30, None, NO_LOSS),
-        (&split, 30, Some((0, 25)), NO_LOSS),
-        (&split, 30, Some((2, 40)), NO_LOSS),
-        (&split, 30, Some((0, 70)), NO_LOSS),
-        (&split, 10, Some((0, 40)), NO_LOSS),
-        (&crashes(1), 30, Some((1, 40)), NO_LOSS),
-    ] {
-        let mut writes = acknowledged(&[(5, Set), (written, Set)]);
-        writes[0]
-            .refreshes
-            .extend(refresh.map(|(via, second)| Refresh { via, window: Window::at(at(second)) }));
-        assert_eq!(verdict_on(&cache, faults, &writes, (100, Some(0))), claim, "{written} {refresh:?}");
-    }
-}

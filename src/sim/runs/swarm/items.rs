@@ -94,6 +94,7 @@ impl Stage {
         let steady_until = faults.clock_shifts.get(1).map_or(Instant::FAR, |(at, _)| *at);
         // The guard may refuse every command for as long as a fault lasts.
         let may_refuse = !self.is_strict() && faults.has_absences();
-        self.violations.extend(load.check(is_exact, steady_until, may_refuse));
+        let expiry_lag = Duration::from_millis(if self.is_strict() { 0 } else { 100 });
+        self.violations.extend(load.check(is_exact, steady_until, may_refuse, expiry_lag));
     }
 }

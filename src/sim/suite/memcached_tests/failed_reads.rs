@@ -1,4 +1,4 @@
-//! A text or binary read that fails closes its connection.
+//! A text or binary read that fails, or a write with `noreply`, closes its connection.
 
 use super::*;
 
@@ -86,4 +86,20 @@ fn input_is_discarded_for_a_limited_time_after_the_last_reply() {
         }
         assert!(connection.is_finished());
     }
+}
+
+#[test]
+fn a_failed_write_with_noreply_closes_the_connection() {
+    for write in
+        ["set KEY 0 0 1 noreply; y", "delete KEY noreply", "incr KEY 1 noreply", "touch KEY 9 noreply"]
+    {
+        let (mut world, _, dead) = outage();
+        check(&mut world, 0, &format!("mn; {}; mn", write.replace("KEY", &dead)), "MN");
+    }
+}
+
+#[test]
+fn a_conflict_with_noreply_keeps_the_connection() {
+    let (mut world, live, _) = outage();
+    check(&mut world, 0, &format!("add {live} 0 0 1 noreply; y; incr {live} 1 noreply; mn"), "MN");
 }

@@ -3,7 +3,8 @@
 //! This begins once any member is nearly full. The new version lies up to 2 s in the past, so that a write through
 //! another coordinator wins during a failover.
 //!
-//! Invariant: a node refreshes only while it reaches more than half of the members that have not left.
+//! Invariant: a node refreshes only while no member is missing, and the writes of those that were have reached the replicas.
+//! The new version would supersede such a write.
 
 use super::FrontEnd;
 use crate::cluster::Turn;
@@ -24,9 +25,7 @@ impl FrontEnd {
 
     #[cold]
     fn refresh(&self, turn: &mut Turn<'_>, key: &Key, version: Version) {
-        // The absent members may have later writes, which the new version would supersede.
-        let members = (0..).zip(turn.view.members()).filter(|(_, member)| !member.has_left());
-        if 2 * members.clone().filter(|(index, _)| turn.is_usable(*index)).count() <= members.count() {
+        if !self.shared.replica.eviction.may_refresh() || turn.misses_member() {
             return;
         }
         turn.outbox.count(Metric::ItemsRefreshed);
