@@ -13,6 +13,9 @@ const AWAIT_SECONDS: u64 = 5;
 /// With more nodes per core, yielding saves more wakeups than it costs, and shared addresses pay.
 const UNCROWDED_NODES_PER_CORE_MAX: usize = 2;
 const YIELDING: &str = "yield-before-sleep";
+/// A node waits for the CPU behind the other nodes of its core. If that fences it, its catch-up makes the others wait longer.
+/// So each timeout lasts at least this many milliseconds for each of those nodes.
+const TIMEOUTS: [(&str, u64); 2] = [("fence-after-ms", 8), ("suspect-after-ms", 10)];
 
 /// What the defaults depend on.
 #[derive(Clone, Copy)]
@@ -50,7 +53,15 @@ pub(super) fn for_nodes(plan: &Plan, config: &Config, host: Host) -> Vec<(String
     if host.has_short_slices && host.is_crowded_by(plan) {
         settings.insert(YIELDING.to_owned(), "on".to_owned());
     }
-    settings.retain(|name, _| !Setting::named(name).is_ok_and(|setting| (host.has_variable)(&setting.env())));
+    let is_set = |name: &str| {
+        plan.settings.iter().any(|(given, _)| given == name)
+            || Setting::named(name).is_ok_and(|setting| (host.has_variable)(&setting.env()))
+    };
+    let per_core = (plan.nodes / host.cores) as u64;
+    if config.fence_after_ms < TIMEOUTS[0].1 * per_core && !TIMEOUTS.iter().any(|(name, _)| is_set(name)) {
+        settings.extend(TIMEOUTS.map(|(name, millis)| (name.to_owned(), (millis * per_core).to_string())));
+    }
+    settings.retain(|name, _| !is_set(name));
     settings.extend(plan.settings.iter().cloned());
     if config.workers == 0 {
         // Each node would otherwise size its pool for the whole machine.
@@ -60,10 +71,12 @@ pub(super) fn for_nodes(plan: &Plan, config: &Config, host: Host) -> Vec<(String
     settings.into_iter().collect()
 }
 
-/// The end of the ready line. Yielding and ASLR depend on the host and change measurements, so the user must see them.
+/// The end of the ready line. Yielding, the timeouts and ASLR depend on the host and change measurements, so the user must see them.
 pub(super) fn note(settings: &[(String, String)], is_without_aslr: bool) -> String {
-    let yielding = settings.iter().find(|(name, _)| name == YIELDING);
-    yielding.map_or(String::new(), |(name, value)| format!(", with {name}={value}"))
+    let shown =
+        settings.iter().filter(|(name, _)| name == YIELDING || TIMEOUTS.iter().any(|it| it.0 == name));
+    let shown = Vec::from_iter(shown.map(|(name, value)| format!("{name}={value}"))).join(" ");
+    (if shown.is_empty() { shown } else { format!(", with {shown}") })
         + if is_without_aslr { ", without ASLR (--keep-aslr keeps it)" } else { "" }
 }
 
@@ -112,6 +125,15 @@ mod tests {
         assert_eq!(check(HOST, 16, "", "workers=1"), "");
         assert_eq!(check(HOST, 17, "", "workers=1 yield-before-sleep=on"), ", with yield-before-sleep=on");
         check(Host { has_short_slices: false, ..HOST }, 17, "", "workers=1");
+    }
+
+    #[test]
+    fn the_timeouts_grow_with_the_nodes_per_core_unless_one_is_set() {
+        let host = Host { cores: 2, has_short_slices: false, ..HOST };
+        check(host, 75, "", "workers=1");
+        let timeouts = "fence-after-ms=600 suspect-after-ms=750";
+        assert_eq!(check(host, 150, "", &format!("{timeouts} workers=1")), format!(", with {timeouts}"));
+        check(host, 150, "suspect-after-ms=400", "suspect-after-ms=400 workers=1");
     }
 
     #[test]
