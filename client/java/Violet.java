@@ -2100,6 +2100,8 @@ public final class Violet implements AutoCloseable {
         final SocketAddress node;
         final long openedAtMs;
         int sent;
+        /** By the system time. */
+        long usedAtMs = System.currentTimeMillis();
         private final byte[] prefix;
         private final Gcm requests;
         private final Gcm replies;
@@ -2118,6 +2120,7 @@ public final class Violet implements AutoCloseable {
         }
 
         byte[] encrypt(byte[] request, long now) {
+            usedAtMs = System.currentTimeMillis();
             int ageMs = (int) (now - openedAtMs);
             byte[] head = ByteBuffer.allocate(REQUEST_HEAD_BYTES).put(prefix).putInt(++sent).putInt(ageMs).array();
             byte[] body = requests.encrypt(sent, head, request);
@@ -3327,11 +3330,11 @@ public final class Violet implements AutoCloseable {
                 Arrays.copyOfRange(request, 2, 2 + Protocol.ID_BYTES), secret.hello(CipherSession.CLIENT_KIND));
         }
 
-        /** Also ends a session that is used up. */
+        /** Also ends a session that is used up or idle. */
         boolean hasSession(SocketAddress node, long now) {
             CipherSession session = current.get(node);
-            if (session != null
-                    && (Protocol.COOKIE_USED_FOR_MS <= now - session.openedAtMs || datagramsMax <= session.sent)) {
+            if (session != null && (Protocol.COOKIE_USED_FOR_MS <= now - session.openedAtMs
+                    || datagramsMax <= session.sent || Session.isIdle(session.usedAtMs))) {
                 end(session);
             }
             return current.containsKey(node);
@@ -4004,7 +4007,8 @@ public final class Violet implements AutoCloseable {
         }
 
         private static OverloadedException overloaded(String server, Call call) {
-            return new OverloadedException(call.itemRefusal == null ? server + " is overloaded" : call.itemRefusal);
+            return new OverloadedException(
+                call.itemRefusal == null ? server + " is overloaded, is starting, or lacks a majority" : call.itemRefusal);
         }
 
         void onSizeChecked(Call call) {
@@ -6575,6 +6579,8 @@ public final class Violet implements AutoCloseable {
     static final class Session {
         /** The lag in an ID has 16 bits. */
         static final int LAG_MAX = 0xffff;
+        /** A session ends after this long without use. The process may be one of several copies of a snapshot. */
+        private static final long IDLE_MS_MAX = 10_000;
         /** In strict mode, an ID with a lower sequence number retires no other. */
         private static final int TRACKED_SEQUENCE_MIN = 16;
         private static final byte[] MAGIC = {(byte) 0xf5, 'V', 'S'};
@@ -6585,6 +6591,12 @@ public final class Violet implements AutoCloseable {
         private final Set<Request> open = new LinkedHashSet<>();
         /** Unsigned. A new session starts whenever it is 0. */
         int sequence;
+        long usedAtMs;
+
+        /** Takes a system time, because the monotonic clock of a restored VM continues where it stopped. */
+        static boolean isIdle(long usedAtMs) {
+            return IDLE_MS_MAX <= Math.abs(System.currentTimeMillis() - usedAtMs);
+        }
 
         /** Returns the ID of a new write. */
         synchronized byte[] begin(Request write) {
@@ -6616,11 +6628,12 @@ public final class Violet implements AutoCloseable {
 
         /** The next ID. The {@code lag} requests before it may still be retried; too many stay in an old session. */
         byte[] nextId(int lag) {
-            if (sequence == 0 || LAG_MAX < lag) {
+            if (sequence == 0 || LAG_MAX < lag || isIdle(usedAtMs)) {
                 RANDOM.nextBytes(random);
                 open.clear();
                 sequence = 0;
             }
+            usedAtMs = System.currentTimeMillis();
             short ownLag = (short) (sequence == 0 ? 0 : lag);
             return ByteBuffer.allocate(Protocol.ID_BYTES)
                 .put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();

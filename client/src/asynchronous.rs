@@ -230,6 +230,9 @@ impl Driver {
         let mut wakers = Vec::new();
         while let Some(is_interruptible) = self.synchronize(&mut wakers) {
             wakers.drain(..).for_each(Waker::wake);
+            if !self.taken.is_empty() {
+                self.pipeline.renew_if_idle();
+            }
             let engine = &mut self.pipeline.engine;
             for (number, queued) in self.taken.drain(..) {
                 self.numbers.insert(engine.submit_prepared(queued.command.prepared()), number);

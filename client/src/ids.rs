@@ -4,7 +4,7 @@
 //! cryptographically secure: IDs must be unique, but may be predictable.
 
 use std::hash::{BuildHasher, RandomState};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,6 +17,9 @@ const ENVELOPE_START: u8 = 0x0a;
 
 /// In strict mode, an ID with a lower sequence number retires no other.
 const TRACKED_SEQUENCE_MIN: u32 = 16;
+
+/// A client renews its sessions after so long without a call.
+const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// A sequence of message ids.
 #[derive(Clone, Debug)]
@@ -66,6 +69,11 @@ impl Session {
         Self { random: xxh3_64(&seed.to_le_bytes()), sequence: 0 }
     }
 
+    /// Continues with the same sequence numbers in a new session.
+    pub(crate) fn renew(&mut self, seed: u64) {
+        self.random = Self::new(seed).random;
+    }
+
     /// Returns the next ID. The `lag` requests before it may still be retried.
     pub(crate) fn draw(&mut self, lag: u16) -> MessageId {
         let lag = self.sequence.min(lag.into()) as u16;
@@ -82,6 +90,25 @@ impl Session {
         let skipped = TRACKED_SEQUENCE_MIN.saturating_sub(self.sequence);
         self.sequence += skipped;
         skipped
+    }
+}
+
+/// Notices that a client was idle. Its process may have been restored from a snapshot, whose other copies have its IDs and nonces.
+///
+/// It reads the system time, because the monotonic clock of a restored VM continues where it stopped.
+#[derive(Debug)]
+pub(crate) struct IdleTimer(pub(crate) SystemTime);
+
+impl IdleTimer {
+    pub(crate) fn start() -> Self {
+        Self(SystemTime::now())
+    }
+
+    /// Records a call. After [`IDLE_MAX`] without one, returns the seed for new sessions.
+    pub(crate) fn on_call(&mut self) -> Option<u64> {
+        let last = std::mem::replace(&mut self.0, SystemTime::now());
+        let idle = self.0.duration_since(last).unwrap_or_else(|back| back.duration());
+        (IDLE_MAX <= idle).then(|| u64::from_le_bytes(crate::random::bytes()))
     }
 }
 

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use crate::blocking::{Client, Error, Polled, succeed};
-use crate::wire::Operation;
+use crate::wire::{Operation, Status};
 
 pub use violet_overview::*;
 #[doc(inline)]
@@ -124,6 +124,33 @@ impl Watcher {
 pub fn ask(client: &mut Client, members: &[SocketAddr]) -> Vec<Option<Answer>> {
     let answer = |reply| Some(Answer { stats: text_of(&reply)?, after: reply.ok().map(|it| it.after) });
     client.poll(members, Operation::GetStats).into_iter().map(answer).collect()
+}
+
+/// The members of the servers' clusters that are not among the client's servers, unless they have left. A server that knows no
+/// membership list has none.
+///
+/// # Errors
+/// Any [`Error`], if no server supplies a list.
+pub fn unlisted_members(client: &mut Client) -> Result<BTreeSet<SocketAddr>, Error> {
+    let servers = client.servers().to_vec();
+    let replies = client.poll(&servers, Operation::GetMembershipList);
+    let mut members: Vec<Listed> =
+        replies.iter().filter_map(text_of).flat_map(|text| listed(&text)).collect();
+    if members.is_empty() {
+        members = match Watcher::member_list(client) {
+            Err(Error::Refused { status: Status::UnknownCommand, .. }) => Vec::new(),
+            list => list?.1,
+        };
+    }
+    let staying = members.iter().filter(|member| !member.has_left).map(|member| member.address);
+    let mut unlisted: BTreeSet<_> = staying.filter(|address| !servers.contains(address)).collect();
+    if !unlisted.is_empty() {
+        // Behind NAT, the members know a server under another address.
+        for address in ask(client, &servers).into_iter().filter_map(|answer| answer?.parse()?.address) {
+            unlisted.remove(&address);
+        }
+    }
+    Ok(unlisted)
 }
 
 /// `None` for a silent member. An error status or a part of a reply proves life too, and gives an empty text.

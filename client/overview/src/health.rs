@@ -36,7 +36,10 @@ pub struct Health {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Report {
+    id: Option<u64>,
     version: Option<String>,
+    /// The partitions whose keys no running member had when it restarted empty.
+    restarted_empty: Option<u64>,
     replicas: Option<u64>,
     traffic: Traffic,
     under_replicated: Option<u64>,
@@ -293,6 +296,8 @@ impl Report {
             is_listener_bottleneck: stats.listener_bottleneck,
             cut_links: stats.cut_links.iter().map(|link| (link.member, link.relay.is_some())).collect(),
             tcp_unreachable: stats.tcp_unreachable.clone(),
+            id: u64::from_str_radix(&stats.id, 16).ok(),
+            restarted_empty: stats.counter("partitions_restarted_empty"),
             version: stats.version.as_deref().map(|version| shortened(version, VERSION_CHARS_MAX)),
             replicas: stats.placement.as_ref().map(|placement| placement.replicas),
             traffic: Traffic::default(),

@@ -43,6 +43,37 @@ fn missing_receipts_are_a_note_and_no_problem() {
 }
 
 #[test]
+fn partitions_that_restarted_empty_get_a_note() {
+    let note = |count: u64| {
+        let mut sheet = Sheet::default();
+        let answer = answer(0, |stats| stats["counters"]["partitions_restarted_empty"] = count.into());
+        sheet.add(at(1), address(1), [(listed(1, true), answer)].into());
+        sheet.health().loss_note()
+    };
+    assert_eq!(note(0), None);
+    assert!(note(7).unwrap().contains(&format!("{} (7 partitions)", address(1))));
+}
+
+#[test]
+fn two_members_are_told_which_failure_stops_items() {
+    let note = |members: u16, when_full: &str| {
+        let mode = json!({ "consistency": "available", "durability": "none", "when_full": when_full, "replicas": 3, "backups": 0 });
+        let member = |number: u16| {
+            let id = format!("{:016x}", 9 - number);
+            (
+                listed(number, true),
+                answer(0, |stats| (stats["mode"], stats["id"]) = (mode.clone(), id.into())),
+            )
+        };
+        let mut sheet = Sheet::default();
+        sheet.add(at(1), address(1), (1..=members).map(member).collect());
+        sheet.health().pair_note()
+    };
+    assert!(note(2, "refuse").unwrap().contains(&format!("refuses items if {} fails", address(2))));
+    assert_eq!([note(2, "evict"), note(3, "refuse")], [None, None]);
+}
+
+#[test]
 fn a_fallback_is_a_note_and_no_problem() {
     let mut sheet = Sheet::default();
     let answer = answer(0, |stats| stats["fallbacks"] = ["send-segments=off", "unknown"].into());

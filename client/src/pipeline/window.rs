@@ -37,6 +37,11 @@ impl Window {
         (self.session.sequence, self.session.draw(lag))
     }
 
+    /// See [`Session::renew`].
+    pub(super) fn renew_session(&mut self, seed: u64) {
+        self.session.renew(seed);
+    }
+
     /// The slot of an incomplete request.
     pub(super) fn slot(&self, sequence: u32) -> Option<usize> {
         self.slots.get(self.index(sequence))?.map(usize::from)

@@ -190,7 +190,11 @@ fn all_servers_are_wiped() {
     let server = Server::open();
     let address = server.address().to_string();
     let script = Script::play(move || {
-        let request = server.receive();
+        let mut request = server.receive();
+        while request.operation() == Operation::GetMembershipList {
+            server.answer(&request, Status::UnknownCommand);
+            request = server.receive();
+        }
         assert_eq!(request.operation(), Operation::Wipeout);
         server.answer(&request, Status::Success);
     });

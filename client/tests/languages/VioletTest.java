@@ -867,6 +867,9 @@ final class VioletTest {
         equal(Arrays.equals(wrapped, 10, 16, new byte[6], 0, 6), true);
         equal(Arrays.equals(session.nextId(Violet.Session.LAG_MAX), 0, 10, wrapped, 0, 10), true);
         equal(Arrays.equals(session.nextId(Violet.Session.LAG_MAX + 1), 0, 10, wrapped, 0, 10), false);
+        byte[] beforeIdle = session.nextId(0);
+        session.usedAtMs -= 10_000;
+        equal(Arrays.equals(session.nextId(0), 0, 10, beforeIdle, 0, 10), false);
     }
 
     private static void refusals() throws Exception {

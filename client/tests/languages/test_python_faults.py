@@ -123,6 +123,15 @@ class Abandonment(Warm):
         sessions.put(session, [b"k"])
         self.assertEqual(sessions.take([b"k"]).reserve(1), 100)
 
+    def test_an_idle_session_is_renewed(self) -> None:
+        session = violet._Session()
+        session.reserve(1)
+        prefix = session.prefix
+        self.assertEqual((session.reserve(1), session.prefix), (1, prefix))
+        session.used_at -= violet._SESSION_IDLE_MAX
+        session.reserve(1)
+        self.assertNotEqual(session.prefix, prefix)
+
     def test_later_commands_do_not_acknowledge_one_that_is_retried(self) -> None:
         self.patch(_STREAM_REQUESTS_MAX=3)
         node = StreamNode(self, lambda frame: response(frame, 3 if len(node.frames) == 1 else 0))

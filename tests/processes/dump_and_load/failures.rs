@@ -1,8 +1,10 @@
 //! Dumps and loads with large partitions, layout changes and dead nodes.
 
-use super::{Nodes, feed, finish, lines};
+use super::{Nodes, feed, finish, lines, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::os::unix::process::ExitStatusExt;
 use violet_client::members::line::Line;
 use violet_client::members::questions::{self, Copied};
 use violet_client::members::{Version, import, key};
@@ -98,4 +100,29 @@ fn a_dump_takes_the_newest_of_differing_replicas() {
     let dump = nodes.dump();
     assert_complete(&dump, 100);
     assert_eq!(dump.matches("new").count(), 100);
+}
+
+#[test]
+fn an_interrupted_load_reports_its_progress() {
+    let nodes = Nodes::start(1, 1);
+    let mut load = nodes.command("load");
+    feed(&mut load, &lines(0..20_000, "v"));
+    let _open_input = load.stdin.take();
+    wait_until(|| !nodes.keys().is_empty());
+    kill_process(Pid::from_child(&load), Signal::TERM).unwrap();
+    let output = load.wait_with_output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("the load is incomplete: it was interrupted. Confirmed so far:"), "{stderr}");
+    assert_eq!(output.status.signal(), Some(Signal::TERM.as_raw()));
+}
+
+#[test]
+fn a_wipeout_needs_every_member_in_its_list() {
+    let nodes = Nodes::start(2, 1);
+    nodes.check("load", &lines(0..100, "v"), 0, "100 applied");
+    let [first, second] = [0, 1].map(|index| nodes.addresses[index].to_string());
+    finish(Nodes::command_at(&first, "wipeout"), "", 4, &format!("add {second} to --servers"));
+    assert_eq!(nodes.keys().len(), 100);
+    nodes.check("wipeout", "", 0, "");
+    assert_eq!(nodes.keys().len(), 0);
 }

@@ -64,6 +64,32 @@ impl Health {
             .collect()
     }
 
+    /// Keys that are gone. No repair brings them back, so this is no problem that could end.
+    #[must_use]
+    pub fn loss_note(&self) -> Option<String> {
+        let members =
+            self.affected(|report| Some(format!(" ({} partitions)", positive(report.restarted_empty)?)))?;
+        Some(format!(
+            "keys were lost, because partitions restarted empty while no running member had a copy, on {members}; \
+             start any stopped member that has its data, or restore a backup"
+        ))
+    }
+
+    /// What a cluster of two members does not survive.
+    #[must_use]
+    pub fn pair_note(&self) -> Option<String> {
+        (self.reports.len() == 2 && self.absent.is_empty()).then_some(())?;
+        if self.strict().is_some() {
+            return Some(
+                "two strict members survive no failure: if either fails, the cluster stops; run three".into(),
+            );
+        }
+        let (address, report) = self.reports.iter().min_by_key(|(_, report)| report.id)?;
+        (!report.mode?.is_cache).then(|| {
+            format!("of two members, the other refuses items if {address} fails, unless minority-items is serve; run three")
+        })
+    }
+
     /// A kernel setting that would speed up large writes across sites.
     #[must_use]
     pub fn slow_start_note(&self) -> Option<String> {
@@ -117,13 +143,15 @@ impl Health {
         let absent = |state| listed(self.absent.iter().filter(|it| it.1 == state).map(|it| it.0.to_string()));
         let impaired = self.affected(|report| Some(format!(" ({})", report.impairment.as_ref()?.text)));
         let cause = self.reports.values().find_map(|report| Some(report.impairment.as_ref()?.cause.as_str()));
+        let are_all_relayed = self.reports.values().flat_map(|report| &report.cut_links).all(|link| link.1);
         let blocked: BTreeSet<_> = self.reports.values().flat_map(|report| &report.tcp_unreachable).collect();
         [
             (
                 "link-cut",
-                "UDP does not pass between",
+                if are_all_relayed { "UDP does not pass between" } else { "no timely answers between" },
                 self.cut_links(),
-                "Open the members' port for UDP and TCP in both directions, and check the routes. A relay only buys time; without one, reads may be stale.",
+                "Open the members' port for UDP and TCP in both directions, and check the routes. A relay only buys time. Without \
+                 one, plain reads may be stale, and the cause can also be a node that is short of CPU.",
             ),
             ("impaired", "impaired", impaired, remedy_for_impairment(cause.unwrap_or_default())),
             (

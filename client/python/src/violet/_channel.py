@@ -36,6 +36,7 @@ from ._constants import (
     _REPLY_KIND,
     _SEALING_KIND,
     _SEAL_MAGIC,
+    _SESSION_IDLE_MAX,
     _SEEN_COOKIES_MAX,
     _SOCKET_BUFFER_BYTES,
     _SOURCE_UNVERIFIED,
@@ -302,17 +303,18 @@ class _EncryptedSession(_Grant):
     def __init__(self, secret: "_Secret", cookie: bytes, address: Any, now: float) -> None:
         super().__init__(cookie, None, now)
         unique = os.urandom(16)
-        self.id, self.address = unique[:8], address
+        self.id, self.address, self.used_at = unique[:8], address, time.time()
         self.prefix = _SEAL_MAGIC + _CLIENT_KIND + self.id + b"\x2a" + unique[8:] + cookie
         self.requests, self.replies = _Cipher(secret, b"request" + self.prefix), _Cipher(secret, b"reply" + self.prefix)
 
     def is_usable(self, now: float) -> bool:
         is_current = now - self.received_at < _COOKIE_USED_FOR and self.counter < _COUNTER_MAX
-        return is_current and not self.requests.is_inherited()
+        return is_current and abs(time.time() - self.used_at) < _SESSION_IDLE_MAX and not self.requests.is_inherited()
 
     def encrypt(self, request: bytes, now: float) -> bytes:
         # The counter steps first, so an interrupt can skip a nonce but not repeat one.
         self.counter += 1
+        self.used_at = time.time()
         header = self.prefix + struct.pack(">II", self.counter, max(int((now - self.received_at) * 1000), 0))
         return header + self.requests.encrypt(self.counter, header, request)
 

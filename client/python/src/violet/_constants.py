@@ -247,6 +247,8 @@ _FLIGHTS_MAX = 64
 _FIRST_PENDING_MAX, _PENDING_MAX = 256, 1_024
 # Timeouts lower that limit as far as this, so that writes do not outlast `_RESEND_AGE_MAX` in the queues of slow nodes.
 _PENDING_MIN = 128
+# Seconds without use after which a session ends. The process may have been restored from a snapshot, like other copies.
+_SESSION_IDLE_MAX = 10.0
 # The lag in a session ID has 16 bits.
 _LAG_MAX = 0xFFFF
 # Datagrams that are read before overdue timers run, so that a flood cannot block them.

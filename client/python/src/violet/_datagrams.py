@@ -899,7 +899,7 @@ class _Call:
             self.item_refusal = f"{reply.server} refuses items: {cause}; `violet-client health` shows what to do"
 
     def overloaded(self, server: str) -> Overloaded:
-        return Overloaded(self.item_refusal or "%s is overloaded" % server)
+        return Overloaded(self.item_refusal or "%s is overloaded, is starting, or lacks a majority" % server)
 
     def on_timer(self, now: float) -> None:
         for request in [request for request, until in self.paused.items() if until <= now]:

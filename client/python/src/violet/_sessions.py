@@ -4,6 +4,7 @@
 import collections
 import contextlib
 import os
+import time
 from typing import Deque, Dict, List, Sequence
 
 from ._constants import (
@@ -11,6 +12,7 @@ from ._constants import (
     _ABANDONED_SESSIONS_MAX,
     _COUNTER_MAX,
     _SESSION_ID,
+    _SESSION_IDLE_MAX,
     _SESSION_MAGIC,
     _SPARE_SESSIONS_MAX,
     _TRACKED_SEQUENCE_MIN,
@@ -24,11 +26,15 @@ class _Session:
         self.prefix = b""
         # A new session starts whenever this is 0.
         self.sequence = 0
+        # By the system time, because the monotonic clock of a restored VM continues where it stopped.
+        self.used_at = 0.0
 
     def reserve(self, count: int) -> int:
         """Takes so many consecutive numbers, and returns the first."""
-        if self.sequence == 0 or self.sequence + count - 1 > _COUNTER_MAX:
+        now = time.time()
+        if self.sequence == 0 or self.sequence + count - 1 > _COUNTER_MAX or abs(now - self.used_at) >= _SESSION_IDLE_MAX:
             self.prefix, self.sequence = _SESSION_MAGIC + os.urandom(7), 0
+        self.used_at = now
         self.sequence += count
         return self.sequence - count
 

@@ -227,6 +227,8 @@ pub enum Command {
     /// this client.
     Health(HealthArguments),
     /// Delete all data on the listed servers (course)
+    ///
+    /// Nothing is deleted unless the list has every member. --one skips that check.
     Wipeout(Reach),
     /// Stop a server immediately, as if it had crashed (course)
     Shutdown {

@@ -206,22 +206,24 @@ fn hint_at_star(prefix: Option<&str>, keys: u64) {
 
 /// Converts a bulk connection error into a failure, with advice if a wrong or missing key may be the cause.
 pub fn not_reached(error: &io::Error, credential: &Credential) -> Failure {
-    Failure::NotReached(match error.kind() {
-        ErrorKind::ConnectionReset | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            if credential.is_backup() {
-                format!(
-                    "{error}: check that --backup-key-file matches the nodes' backup-key-file, and that their allow-clients includes this host"
-                )
-            } else if *credential == Credential::cluster(&key::development()) {
-                format!(
-                    "{error}: this command requires the cluster key; pass --cluster-key-file, or for dump and snapshot --backup-key-file"
-                )
-            } else {
-                format!("{error}: check that --cluster-key-file matches the nodes' key file")
-            }
+    let has_no_key = *credential == Credential::cluster(&key::development());
+    let advice = if credential.is_backup() {
+        "check that --backup-key-file matches the nodes' backup-key-file, and that their allow-clients includes this host"
+    } else if has_no_key {
+        "this command requires the cluster key; pass --cluster-key-file, or for dump and snapshot --backup-key-file"
+    } else {
+        "check that --cluster-key-file matches the nodes' key file"
+    };
+    match error.kind() {
+        ErrorKind::PermissionDenied if has_no_key => {
+            Failure::Refused(format!("no cluster key was given: {advice}"))
         }
-        _ => error.to_string(),
-    })
+        ErrorKind::PermissionDenied => Failure::Refused(format!("{error}: {advice}")),
+        ErrorKind::ConnectionReset | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+            Failure::NotReached(format!("{error}: {advice}"))
+        }
+        _ => Failure::NotReached(error.to_string()),
+    }
 }
 
 #[cfg(test)]
@@ -229,15 +231,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_gave_no_key_is_told_that_one_is_needed() {
-        let why = |cluster_key: &[u8; 32]| match not_reached(
-            &ErrorKind::ConnectionReset.into(),
-            &Credential::cluster(cluster_key),
-        ) {
-            Failure::NotReached(why) => why,
+    fn a_missing_key_is_not_called_wrong() {
+        let error = io::Error::new(ErrorKind::PermissionDenied, "wrong key");
+        let why = |cluster_key: &[u8; 32]| match not_reached(&error, &Credential::cluster(cluster_key)) {
+            Failure::Refused(why) => why,
             other => panic!("{other:?}"),
         };
-        assert!(why(&key::development()).contains("requires the cluster key; pass --cluster-key-file"));
-        assert!(why(&[1; 32]).ends_with("check that --cluster-key-file matches the nodes' key file"));
+        assert!(why(&key::development()).starts_with("no cluster key was given: this command requires"));
+        assert_eq!(why(&[1; 32]), "wrong key: check that --cluster-key-file matches the nodes' key file");
     }
 }

@@ -54,7 +54,9 @@ fn print(report: &mut Report, cluster: &Cluster, health: &Health) -> Result<(), 
         format!("too few members for all replicas, so each key has {placed} of {wanted}")
     });
     let notes = [
+        health.loss_note(),
         too_few,
+        health.pair_note(),
         note_on_sites(health),
         health.slow_start_note(),
         health.tuning_note(),

@@ -2,8 +2,11 @@
 //!
 //! On platforms other than Unix nothing is deferred.
 
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
+
+/// How often [`Interrupt::during`] looks for a signal.
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Receives the first termination signal.
 pub struct Interrupt {
@@ -28,8 +31,25 @@ impl Interrupt {
         self.signal.is_some()
     }
 
+    /// Runs `work`. A signal meanwhile ends the process after `report`, even while the work waits.
+    pub fn during<T>(&mut self, report: impl FnOnce() + Send, work: impl FnOnce() -> T) -> T {
+        let (working, has_ended) = mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while has_ended.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
+                    if self.sleep(Duration::ZERO) {
+                        report();
+                        return self.deliver();
+                    }
+                }
+            });
+            let _working = working;
+            work()
+        })
+    }
+
     /// Ends the process if a signal has arrived.
-    pub fn deliver(mut self) {
+    pub fn deliver(&mut self) {
         self.sleep(Duration::ZERO);
         #[cfg(unix)]
         if let Some(signal) = self.signal {

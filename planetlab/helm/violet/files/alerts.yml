@@ -154,7 +154,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has a cut link to another member"
-          description: "UDP does not pass between them, although both run. A relay only buys time. Run violet-client health to find both ends, and repair the firewall or route."
+          description: "Both run, but one gets no timely answers from the other. Run violet-client health to find both ends. Repair the firewall or route, or give a starved node more CPU."
       - alert: VioletTcpBlocked
         expr: max by (job, namespace, cluster) (violet_members_tcp_unreachable) > 0
         for: 5m

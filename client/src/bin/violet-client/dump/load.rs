@@ -19,6 +19,7 @@ use super::tally::{Count, ERASED};
 use super::versions::{Versions, floor_of};
 use super::{LoadArguments, replicate};
 use crate::dump_line::{BadLine, Form, Reader, Record};
+use crate::interrupt::Interrupt;
 use crate::report::Failure;
 pub use as_of::AsOf;
 pub use input::Input;
@@ -107,15 +108,18 @@ pub fn run(mut cluster: Cluster<'_>, job: &Job<'_>, mut input: Input) -> Result<
     let Job { command, again, undo, .. } = job;
     let incomplete =
         |why: String| Failure::NotReached(format!("the {command} is incomplete: {why}. Run {again}{undo}"));
-    let mut passes = 0;
+    let (mut passes, mut interrupt) = (0, Interrupt::catch());
     loop {
         let pass = Pass::new(&cluster, job, &versions, &clock);
-        let (parsed, written) = pass.run(Reader::new(BufReader::with_capacity(READ_BYTES, &mut input)));
+        let report =
+            || say(&incomplete(format!("it was interrupted. Confirmed so far: {}", pass.tally)).message());
+        let reader = Reader::new(BufReader::with_capacity(READ_BYTES, &mut input));
+        let (parsed, written) = interrupt.during(report, || pass.run(reader));
         if let Some(gap) = pass.gap.get() {
             return Err(gap_failure(&pass, gap));
         }
         let readings = written
-            .and_then(|()| replicate::await_logs(&cluster, job.awaits_fsync))
+            .and_then(|()| interrupt.during(report, || replicate::await_logs(&cluster, job.awaits_fsync)))
             .map_err(|error| incomplete(format!("{error}. Confirmed so far: {}", pass.tally)))?;
         passes += 1;
         let survivors = readings.iter().map(|reading| (reading.node, reading.generation)).collect();

@@ -20,6 +20,8 @@ final class CipherSession {
     final SocketAddress node;
     final long openedAtMs;
     int sent;
+    /** By the system time. */
+    long usedAtMs = System.currentTimeMillis();
     private final byte[] prefix;
     private final Gcm requests;
     private final Gcm replies;
@@ -38,6 +40,7 @@ final class CipherSession {
     }
 
     byte[] encrypt(byte[] request, long now) {
+        usedAtMs = System.currentTimeMillis();
         int ageMs = (int) (now - openedAtMs);
         byte[] head = ByteBuffer.allocate(REQUEST_HEAD_BYTES).put(prefix).putInt(++sent).putInt(ageMs).array();
         byte[] body = requests.encrypt(sent, head, request);

@@ -37,11 +37,11 @@ final class Encryption {
             Arrays.copyOfRange(request, 2, 2 + Protocol.ID_BYTES), secret.hello(CipherSession.CLIENT_KIND));
     }
 
-    /** Also ends a session that is used up. */
+    /** Also ends a session that is used up or idle. */
     boolean hasSession(SocketAddress node, long now) {
         CipherSession session = current.get(node);
-        if (session != null
-                && (Protocol.COOKIE_USED_FOR_MS <= now - session.openedAtMs || datagramsMax <= session.sent)) {
+        if (session != null && (Protocol.COOKIE_USED_FOR_MS <= now - session.openedAtMs
+                || datagramsMax <= session.sent || Session.isIdle(session.usedAtMs))) {
             end(session);
         }
         return current.containsKey(node);

@@ -641,7 +641,8 @@ final class Engine {
     }
 
     private static OverloadedException overloaded(String server, Call call) {
-        return new OverloadedException(call.itemRefusal == null ? server + " is overloaded" : call.itemRefusal);
+        return new OverloadedException(
+            call.itemRefusal == null ? server + " is overloaded, is starting, or lacks a majority" : call.itemRefusal);
     }
 
     void onSizeChecked(Call call) {

@@ -15,6 +15,8 @@ import java.util.Set;
 final class Session {
     /** The lag in an ID has 16 bits. */
     static final int LAG_MAX = 0xffff;
+    /** A session ends after this long without use. The process may be one of several copies of a snapshot. */
+    private static final long IDLE_MS_MAX = 10_000;
     /** In strict mode, an ID with a lower sequence number retires no other. */
     private static final int TRACKED_SEQUENCE_MIN = 16;
     private static final byte[] MAGIC = {(byte) 0xf5, 'V', 'S'};
@@ -25,6 +27,12 @@ final class Session {
     private final Set<Request> open = new LinkedHashSet<>();
     /** Unsigned. A new session starts whenever it is 0. */
     int sequence;
+    long usedAtMs;
+
+    /** Takes a system time, because the monotonic clock of a restored VM continues where it stopped. */
+    static boolean isIdle(long usedAtMs) {
+        return IDLE_MS_MAX <= Math.abs(System.currentTimeMillis() - usedAtMs);
+    }
 
     /** Returns the ID of a new write. */
     synchronized byte[] begin(Request write) {
@@ -56,11 +64,12 @@ final class Session {
 
     /** The next ID. The {@code lag} requests before it may still be retried; too many stay in an old session. */
     byte[] nextId(int lag) {
-        if (sequence == 0 || LAG_MAX < lag) {
+        if (sequence == 0 || LAG_MAX < lag || isIdle(usedAtMs)) {
             RANDOM.nextBytes(random);
             open.clear();
             sequence = 0;
         }
+        usedAtMs = System.currentTimeMillis();
         short ownLag = (short) (sequence == 0 ? 0 : lag);
         return ByteBuffer.allocate(Protocol.ID_BYTES)
             .put(MAGIC).put(random).putInt(sequence++).putShort(ownLag).array();
