@@ -288,11 +288,11 @@ fn a_wrong_key_is_named() {
             ("--cluster-key-file old-client.key dump", REFUSED, "wrong cluster key"),
             (
                 "--cluster-key-file old-client.key --client-key-file client.key dump",
-                3,
+                REFUSED,
                 "--cluster-key-file matches",
             ),
             ("--backup-key-file old-backup.key dump", REFUSED, "--backup-key-file"),
-            ("--backup-key-file read-only.key dump", 3, "--backup-key-file matches"),
+            ("--backup-key-file read-only.key dump", REFUSED, "--backup-key-file matches"),
         ] {
             site.check(&format!("{mode} {arguments}"), code, expected);
         }

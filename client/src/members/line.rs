@@ -10,6 +10,8 @@ use super::{Generation, MemberId, key};
 use crate::AccessKey;
 use crate::random;
 
+/// The text of the error for a key that the member does not accept.
+pub const WRONG_KEY: &str = "wrong key";
 /// The highest bulk protocol version that this release's administrative clients support.
 const NEWEST: u8 = 1;
 /// The timeout of each connect, read and write.

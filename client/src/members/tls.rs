@@ -131,7 +131,7 @@ impl Tls {
     fn explain(&self, error: &Error) -> io::Error {
         let has_unknown_name = self.pin.chosen.get().is_none() && matches!(error, Error::General(_));
         if has_unknown_name || *error == Error::AlertReceived(AlertDescription::AccessDenied) {
-            return io::Error::new(ErrorKind::PermissionDenied, "wrong key");
+            return io::Error::new(ErrorKind::PermissionDenied, super::line::WRONG_KEY);
         }
         io::Error::new(ErrorKind::InvalidData, format!("TLS: {error}"))
     }

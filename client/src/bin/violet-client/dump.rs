@@ -29,6 +29,7 @@ pub use snapshot::{snapshot, stored};
 use violet_client::AccessKey;
 use violet_client::members::key;
 use violet_client::members::line::Credential;
+use violet_client::members::line::WRONG_KEY;
 
 /// Each thread has its own connection to a node, which accepts 24 from clients.
 const THREADS: usize = 4;
@@ -214,11 +215,10 @@ pub fn not_reached(error: &io::Error, credential: &Credential) -> Failure {
     } else {
         "check that --cluster-key-file matches the nodes' key file"
     };
+    let is_key_refused = error.to_string().ends_with(WRONG_KEY);
     match error.kind() {
-        ErrorKind::PermissionDenied if has_no_key => {
-            Failure::Refused(format!("no cluster key was given: {advice}"))
-        }
-        ErrorKind::PermissionDenied => Failure::Refused(format!("{error}: {advice}")),
+        _ if is_key_refused && has_no_key => Failure::Refused(format!("no cluster key was given: {advice}")),
+        _ if is_key_refused => Failure::Refused(format!("{error}: {advice}")),
         ErrorKind::ConnectionReset | ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
             Failure::NotReached(format!("{error}: {advice}"))
         }
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_missing_key_is_not_called_wrong() {
-        let error = io::Error::new(ErrorKind::PermissionDenied, "wrong key");
+        let error = io::Error::new(ErrorKind::InvalidData, WRONG_KEY);
         let why = |cluster_key: &[u8; 32]| match not_reached(&error, &Credential::cluster(cluster_key)) {
             Failure::Refused(why) => why,
             other => panic!("{other:?}"),
