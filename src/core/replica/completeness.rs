@@ -38,6 +38,8 @@ pub struct Completeness {
     is_salvaged: AtomicBool,
     /// See [`Completeness::has_restarted_empty`].
     has_restarted_empty: AtomicBool,
+    /// The partitions whose last sync found no copy from before this process.
+    without_history: Mutex<BTreeSet<u16>>,
     /// See [`Completeness::losses`].
     losses: Mutex<BTreeMap<u16, u64>>,
     orphans: Mutex<Orphans>,
@@ -87,6 +89,17 @@ impl Completeness {
     /// See [`Completeness::has_restarted_empty`].
     pub fn note_restarted_empty(&self) {
         self.has_restarted_empty.store(true, Ordering::Relaxed);
+    }
+
+    /// Records whether a sync has found a copy from before this process.
+    pub(super) fn note_history(&self, partition: u16, has_history: bool) {
+        let mut partitions = self.without_history.lock();
+        _ = if has_history { partitions.remove(&partition) } else { partitions.insert(partition) };
+    }
+
+    /// The partitions whose last sync found no copy from before this process.
+    pub(crate) fn without_history(&self) -> Vec<u16> {
+        self.without_history.lock().iter().copied().collect()
     }
 
     /// The incomplete copies.

@@ -7,7 +7,6 @@
 use super::{Item, Local, State, status_of};
 use crate::cluster::Turn;
 use crate::replica::state::sync_guard::Source;
-use violet_base::metrics::Metric;
 use violet_base::time::Duration;
 
 /// The longest wait for all members to adopt the layout.
@@ -103,10 +102,9 @@ impl State {
         };
         let started = local.clock.time_at(local.states.started_at()).as_nanos();
         let is_new = |item: &Item| item.origin.map_or(!item.is_served, |origin| started <= origin);
-        let is_first_sync =
-            completeness.origin(partition).is_none() && !local.states.condition().has_been_in_sync();
-        if completeness.has_restarted_empty() && is_first_sync && !is_orphan && sources().all(is_new) {
-            turn.outbox.count(Metric::PartitionsRestartedEmpty);
+        if completeness.has_restarted_empty() {
+            let is_old = completeness.origin(partition).is_some_and(|origin| origin < started);
+            completeness.note_history(partition, is_old || is_orphan || !sources().all(is_new));
         }
         let serving = sources().filter(|item| item.is_served).filter_map(|item| item.origin).min();
         completeness.on_synced(

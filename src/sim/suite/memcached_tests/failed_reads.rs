@@ -103,3 +103,17 @@ fn a_conflict_with_noreply_keeps_the_connection() {
     let (mut world, live, _) = outage();
     check(&mut world, 0, &format!("add {live} 0 0 1 noreply; y; incr {live} 1 noreply; mn"), "MN");
 }
+
+#[test]
+fn no_input_is_discarded_after_a_failed_write_with_noreply() {
+    let world = cluster(STRICT);
+    let process = world.hosts[0].process.as_ref().unwrap();
+    let options = Options::new(world.hosts[0].config(), Instant::ZERO, 0);
+    let allowance = BufferAllowance::Ample;
+    let context = Context { node: &process.node, options: &options, connections: 1, allowance };
+    let mut connection = unanswered(&world, &text("delete a noreply")).0;
+    let now = world.now + Duration::from_secs(3);
+    connection.advance(&context, now, &mut Outbox::new(process.metrics.sheet()), &mut Vec::new());
+    assert!(connection.take_end_of_output(now));
+    assert_eq!(connection.deadline(), now);
+}
