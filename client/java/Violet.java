@@ -2215,8 +2215,11 @@ public final class Violet implements AutoCloseable {
         }
 
         byte[] payload() {
-            return Wire.payload(
-                code, code == Protocol.ITEM ? null : code == Protocol.SCAN ? SCAN_REPORT_KEY : key.array(), field);
+            return Wire.payload(code, code == Protocol.ITEM ? null : key.array(), field);
+        }
+
+        byte[] scanPayload(int pageBytes) {
+            return Wire.payload(code, SCAN_REPORT_KEY, field, pageBytes);
         }
     }
 
@@ -2566,6 +2569,9 @@ public final class Violet implements AutoCloseable {
                     // A course server may ignore pieces.
                     flight.datagrams.add(first.datagram());
                 }
+            } else if (first.command.code == Protocol.SCAN) {
+                byte[] id = engine.isLimited ? engine.limitedId(Protocol.READ_MAGIC, first.id.array()) : first.id.array();
+                flight.datagrams = List.of(Wire.envelope(id, first.command.scanPayload(client.transports.pageBytes(now))));
             } else if (engine.isLimited && !first.command.isWrite && first.command.code != Protocol.GET_SIBLINGS
                     && first.streamFailure == null) {
                 byte[] id = engine.limitedId(Protocol.READ_MAGIC, first.id.array());
@@ -3067,6 +3073,9 @@ public final class Violet implements AutoCloseable {
                 request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
             }
             onSilence(flight, now);
+            if (first.command.code == Protocol.SCAN) {
+                client.transports.onPageLost(now);
+            }
             if (flight.pieced != null) {
                 first.batchId = flight.isBatch() ? null : flight.id;
             }
@@ -7913,6 +7922,10 @@ public final class Violet implements AutoCloseable {
         private static final int SLOW_START_ROUND_TRIPS = 4;
         /** Up to this RTT, a stream's limited send buffer still carries about 500 Mbit/s. */
         private static final long NEAR_MS_MAX = 4;
+        /** The bytes of names in a page of a scan. A timeout halves them, until there was none for a while. */
+        private static final int PAGE_BYTES_MIN = 7_680;
+        private static final int PAGE_BYTES_MAX = 48 << 10;
+        private static final long PAGE_REDUCED_FOR_MS = 30_000;
 
         private final Violet client;
         /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
@@ -7922,10 +7935,21 @@ public final class Violet implements AutoCloseable {
         private volatile long narrowUntilMs;
         /** A long reply was lost shortly before. */
         volatile long congestedUntilMs;
+        private volatile int reducedPageBytes;
+        private volatile long pageReducedUntilMs;
         final Lengths lengths = new Lengths();
 
         Transports(Violet client) {
             this.client = client;
+        }
+
+        int pageBytes(long now) {
+            return now < pageReducedUntilMs ? reducedPageBytes : PAGE_BYTES_MAX;
+        }
+
+        void onPageLost(long now) {
+            reducedPageBytes = Math.max(pageBytes(now) / 2, PAGE_BYTES_MIN);
+            pageReducedUntilMs = now + PAGE_REDUCED_FOR_MS;
         }
 
         void onSilence(int attempts, long now) {
@@ -8055,6 +8079,10 @@ public final class Violet implements AutoCloseable {
         private Wire() {}
 
         static byte[] payload(int command, byte[] key, byte[] value) {
+            return payload(command, key, value, 0);
+        }
+
+        static byte[] payload(int command, byte[] key, byte[] value, int version) {
             int length = (key == null ? 0 : key.length) + (value == null ? 0 : value.length);
             ByteBuffer out = ByteBuffer.allocate(length + ENVELOPE_BYTES_MAX).put((byte) (1 << 3));
             varint(out, command);
@@ -8064,9 +8092,8 @@ public final class Violet implements AutoCloseable {
             if (value != null) {
                 bytes(out, 3, value);
             }
-            if (command == Protocol.PUT) {
-                // The version, which this client does not use.
-                out.put((byte) (4 << 3)).put((byte) 0);
+            if (command == Protocol.PUT || version != 0) {
+                varint(out.put((byte) (4 << 3)), version);
             }
             return Arrays.copyOf(out.array(), out.position());
         }

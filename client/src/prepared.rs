@@ -150,7 +150,11 @@ impl<'a> Prepared<'a> {
             }
             Kind::Item { .. } => self.encode_item(request.format, request.id, out),
             Kind::Scan { wants_report } => {
-                let query = scan::Query { prefix: self.arguments.name, cursor: self.arguments.value.bytes };
+                let query = scan::Query {
+                    prefix: self.arguments.name,
+                    cursor: self.arguments.value.bytes,
+                    page_bytes: scan::PAGE_BYTES_MAX,
+                };
                 if wants_report {
                     query.encode_for_report(request.format, request.id, out);
                 } else {

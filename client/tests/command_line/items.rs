@@ -176,12 +176,34 @@ fn a_batch_reports_each_line_or_sends_nothing() {
 }
 
 #[test]
+fn the_retry_of_a_scan_asks_for_a_smaller_page() {
+    let server = Server::open();
+    let address = server.address().to_string();
+    let script = crate::scripted::Script::play(move || {
+        let sizes = [(); 2].map(|()| server.receive()).map(|request| {
+            let page_bytes = Query::decode(request.format(), &request.bytes).unwrap().page_bytes;
+            if page_bytes < 48 << 10 {
+                server.answer_value(&request, b"\x00\x01a", 0);
+            }
+            page_bytes
+        });
+        assert_eq!(sizes, [48 << 10, 24 << 10]);
+    });
+    let shown = super::run(&address, &["--servers", "SERVER", "--timeout-ms", "1000", "scan"], b"");
+    script.end();
+    assert!(shown.ends_with("exit: 0\n"), "{shown}");
+}
+
+#[test]
 fn a_scan_follows_its_cursor_past_empty_pages() {
     let pages = |server: Server| {
         for (cursor, page) in [(&b""[..], &b"\x01A\x02p1"[..]), (b"A", b"\x01B"), (b"B", b"\x00\x02p\xff")] {
             let request = server.receive();
             server.answer_value(&request, page, 0);
-            assert_eq!(Query::decode(request.format(), &request.bytes), Ok(Query { cursor, prefix: b"p" }));
+            assert_eq!(
+                Query::decode(request.format(), &request.bytes),
+                Ok(Query { cursor, prefix: b"p", page_bytes: 48 << 10 })
+            );
             assert!(batch_id_of(request.id()).is_some(), "it is a limited read");
         }
     };

@@ -2056,9 +2056,9 @@ final class VioletTest {
     }
 
     private static void scans() throws Exception {
-        // By the end of the request: its cursor and the prefix "p".
+        // By the end of the request: its cursor, the prefix "p" and the page size.
         Map<Integer, String> pages = Map.of(0, "0101 0161 0162", 1, "0102", 2, "00 0163");
-        try (Server server = new Server(one -> List.of(reply(one, 0, unhex(pages.get(+one[one.length - 11])), null)));
+        try (Server server = new Server(one -> List.of(reply(one, 0, unhex(pages.get(+one[one.length - 15])), null)));
                 Violet violet = new Violet(server.address(), PATIENT)) {
             ByteArrayOutputStream keys = new ByteArrayOutputStream();
             violet.scan("p").forEach(keys::writeBytes);
@@ -2067,6 +2067,12 @@ final class VioletTest {
             Violet.Page last = async.scan("p").thenCompose(async::nextPage).thenCompose(async::nextPage).get();
             equal(List.of(last.keys().size(), last.hasNext()), List.of(1, false));
             fails(Violet.LengthException.class, () -> violet.scan(new byte[251]));
+        }
+        // Only a page of 12,288 bytes or less arrives. Its size takes two bytes.
+        try (Server server = new Server(one ->
+                    one[one.length - 12] == 4 << 3 ? List.of(reply(one, 0, unhex("00 0161"), null)) : List.of());
+                Violet violet = new Violet(server.address())) {
+            equal(new String(violet.scan("p").iterator().next()), "a");
         }
         Map<Integer, String> causes = Map.of(0, "malformed", 5, "support scan", 0x42, "scan=on", 0x43, "completed");
         for (Map.Entry<Integer, String> cause : causes.entrySet()) {
@@ -2079,7 +2085,7 @@ final class VioletTest {
 
     private static void scanReports() throws Exception {
         Map<Integer, String> pages = Map.of(0, "0101 0161 000100 03683a31", 1, "0102", 2, "00 000101 03683a32");
-        try (Server server = new Server(one -> List.of(reply(one, 0, unhex(pages.get(+one[one.length - 11])), null)));
+        try (Server server = new Server(one -> List.of(reply(one, 0, unhex(pages.get(+one[one.length - 15])), null)));
                 Violet violet = new Violet(server.address(), PATIENT)) {
             var scan = violet.scanPages("p").iterator();
             Violet.Page first = scan.next();

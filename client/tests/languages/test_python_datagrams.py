@@ -251,6 +251,19 @@ class Commands(unittest.TestCase):
         Network(self, {1: lambda request: [reply(request, value=pages[fields(request)[3]])]})
         self.assertEqual(list(violet.Client(ONE).scan("p")), [b"p1", b"p2", b"p3"])
 
+    def test_each_timeout_halves_the_pages_of_a_scan_for_a_while(self):
+        sizes = []
+
+        def node(request):
+            sizes.append(fields(request)[4])
+            return [reply(request, value=b"\0\1a")] if sizes[-1] < 20_000 else []
+
+        network, client = Network(self, {1: node}), violet.Client(ONE)
+        for pause in (0, 0, violet._PAGE_REDUCED_FOR):
+            network.now += pause
+            self.assertEqual(list(client.scan()), [b"a"])
+        self.assertEqual([size for size, _ in itertools.groupby(sizes)], [49_152, 24_576, 12_288] * 2)
+
     def test_scan_pages_name_the_unreachable_members(self):
         replies = {b"\0": b"\1x\1a\0\1\0\3h:1", b"\1x": b"\1y\1b", b"\1y": b"\0\0\1\1\3h:2"}
 

@@ -203,10 +203,23 @@ pub(super) fn encode_with_value(
     out: &mut Vec<u8>,
     value: impl FnOnce(&mut Vec<u8>),
 ) {
+    encode_with_version(request, key, (bytes, 0), out, value);
+}
+
+/// Like [`encode_with_value`], with a version field unless that is 0.
+#[inline(always)]
+pub(super) fn encode_with_version(
+    request: &Request<'_>,
+    key: &[u8],
+    (bytes, version): (usize, i32),
+    out: &mut Vec<u8>,
+    value: impl FnOnce(&mut Vec<u8>),
+) {
     let key_bytes = if key.is_empty() { 0 } else { bytes_bytes(key.len()) };
+    let version_bytes = if version == 0 { 0 } else { i32_bytes(version) };
     encode_envelope(
         &request.id,
-        operation_bytes(&request.operation) + key_bytes + bytes_bytes(bytes),
+        operation_bytes(&request.operation) + key_bytes + bytes_bytes(bytes) + version_bytes,
         out,
         |out| {
             push_operation(&request.operation, out);
@@ -215,6 +228,9 @@ pub(super) fn encode_with_value(
             }
             push_tagged(out, 3 << 3 | WIRE_BYTES, bytes as u64);
             value(out);
+            if version != 0 {
+                push_i32(out, 4, version);
+            }
         },
     );
 }
@@ -229,14 +245,21 @@ pub(super) fn value_of_request(datagram: &[u8]) -> Option<&[u8]> {
     bytes_of_request(datagram, 3)
 }
 
+/// The version field of an encoded request.
+pub(super) fn version_of_request(datagram: &[u8]) -> Option<u64> {
+    if let Field::Varint(version) = field_of_request(datagram, 4)? { Some(version) } else { None }
+}
+
 fn bytes_of_request(datagram: &[u8], wanted: u64) -> Option<&[u8]> {
+    if let Field::Bytes(bytes) = field_of_request(datagram, wanted)? { Some(bytes) } else { None }
+}
+
+fn field_of_request(datagram: &[u8], wanted: u64) -> Option<Field<'_>> {
     let mut fields = Fields(Envelope::parse(datagram)?.payload);
     let mut found = None;
-    while let Some(field) = fields.next()? {
-        if let (number, Field::Bytes(bytes)) = field
-            && number == wanted
-        {
-            found = Some(bytes);
+    while let Some((number, field)) = fields.next()? {
+        if number == wanted {
+            found = Some(field);
         }
     }
     found

@@ -303,7 +303,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 fn scan_notices() -> [Notice; 4] {
     let copy = CopyReport { partition: 1, coverage: Coverage::Partial, stamp: 2, root: 3 };
-    let part = Part { partition: 1, names: vec![b"name".to_vec()], next: Some(2) };
+    let part = Part { partition: 1, names: [b"name"].into_iter().collect(), next: Some(2) };
     [
         Notice::Scan(1, Request::Survey(2..3)),
         Notice::Scan(

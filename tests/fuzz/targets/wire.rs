@@ -179,7 +179,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seeds.extend([tagged(ITEM, &raw), tagged(ITEM_PAYLOAD, payload(&protobuf))]);
     }
     // This cursor is inside a partition, and has one source.
-    let query = scan::Query { cursor: &[1; 25], prefix: b"user:" };
+    let query = scan::Query { cursor: &[1; 25], prefix: b"user:", page_bytes: 9_000 };
     let [raw, protobuf] = FORMATS.map(|format| encoded(|out| query.encode(format, ID, out)));
     let page = encoded(|out| scan::Page { cursor: query.cursor, names: vec![b"a", b"bc"] }.encode(out));
     seeds.extend([tagged(SCAN, &raw), tagged(SCAN_PAYLOAD, payload(&protobuf)), tagged(SCAN_PAGE, &page)]);

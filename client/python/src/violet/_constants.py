@@ -194,6 +194,8 @@ _SMALL_READS, _GUESSED_READS, _READS, _BULK_READS, _SMALL_WRITES, _HOT_WRITES, _
 _PUT, _GET, _REMOVE, _BATCH, _BATCH_PIECE = 1, 2, 3, 0x29, 0x2E
 _PUT_WITH_CONTEXT, _GET_SIBLINGS, _ITEM = 0x25, 0x26, 0x2B
 _IS_ALIVE, _GET_PLACEMENT, _SCAN, _HELLO = 6, 0x28, 0x2C, 0x2D
+# The bytes of names in a page of a scan. A loss halves them, until there was none for so many seconds.
+_PAGE_BYTES_MIN, _PAGE_BYTES_MAX, _PAGE_REDUCED_FOR = 7_680, 48 << 10, 30.0
 # The key of a scan that asks for the unreachable members.
 _SCAN_REPORT_KEY = b"unreachable"
 _ID_BYTES = 16

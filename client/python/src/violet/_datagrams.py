@@ -498,7 +498,8 @@ class _Call:
         if not request.is_streamed:
             # An item's key, or a scan's prefix, is inside the value field.
             key = None if request.command == _ITEM else _SCAN_REPORT_KEY if request.command == _SCAN else request.key
-            request.datagram = _envelope(id, _payload(request.command, key, request.value))
+            page_bytes = self.client._link.page_bytes(time.perf_counter()) if request.command == _SCAN else 0
+            request.datagram = _envelope(id, _payload(request.command, key, request.value, page_bytes))
 
     def wait(self, attempt: int) -> float:
         return self.waits[attempt] if attempt < len(self.waits) else self.waits[-1]
@@ -812,6 +813,8 @@ class _Call:
     def on_piece_lost(self, flight: _Flight, now: float) -> None:
         """Moves a read to a stream, because a repeated burst would add to any congestion. Without one, asks again."""
         flight.pieces_due_at, self.client._link.lossy_until = math.inf, now + _LOSSY_FOR
+        if flight.requests[0].command == _SCAN:
+            self.client._link.on_page_lost(now)
         if self.client._link.streams_from <= now and not flight.has_lost_piece:
             flight.has_lost_piece = True
             self.prefer_streams(flight.requests)
@@ -994,6 +997,9 @@ class _Call:
             return
         [request] = requests
         request.timeouts += 1
+        if request.command == _SCAN:
+            self.client._link.on_page_lost(now)
+            self.identify(request, request.id)
         if request.has_fallen_back and min(3, len(self.waits)) <= request.timeouts:
             # One dead server does not explain this. The path may drop fragments, so the next call tries a stream again.
             self.client._streams_from = -math.inf

@@ -19,6 +19,9 @@ from ._constants import (
     _ID_BYTES,
     _KNOWN_LENGTHS_MAX,
     _LOCAL_RTT_MAX,
+    _PAGE_BYTES_MAX,
+    _PAGE_BYTES_MIN,
+    _PAGE_REDUCED_FOR,
     _READS,
     _RTT_TIMEOUT_MAX,
     _SLOW_ATTEMPT_SHARE,
@@ -109,6 +112,15 @@ class _Link:
         self.streams_from = -math.inf
         # When a reused stream last fell silent. A firewall that forgot it has forgotten those idle since then too.
         self.forgotten_at = -math.inf
+        # The page size of scans after the last loss, and until when it applies.
+        self.reduced_page_bytes, self.page_reduced_until = 0, -math.inf
+
+    def page_bytes(self, now: float) -> int:
+        return self.reduced_page_bytes if now < self.page_reduced_until else _PAGE_BYTES_MAX
+
+    def on_page_lost(self, now: float) -> None:
+        self.reduced_page_bytes = max(self.page_bytes(now) // 2, _PAGE_BYTES_MIN)
+        self.page_reduced_until = now + _PAGE_REDUCED_FOR
 
     def avoid_streams(self, now: float, cause: str) -> None:
         if self.streams_from <= now:

@@ -139,7 +139,7 @@ def _join_piece(piece: bytes, pieces: _Partials, read_id: bytes = b"") -> Option
 # Datagrams: ../proto/violet.proto describes them.
 
 
-def _payload(command: int, key: Optional[bytes] = None, value: Optional[bytes] = None) -> bytes:
+def _payload(command: int, key: Optional[bytes] = None, value: Optional[bytes] = None, version: int = 0) -> bytes:
     if command == _ITEM and key is None and value is not None:
         return b"\x08%c\x1a%b%b" % (command, _varint(len(value)), value)
     payload = b"\x08" + _varint(command)
@@ -147,9 +147,8 @@ def _payload(command: int, key: Optional[bytes] = None, value: Optional[bytes] =
         payload += b"\x12" + _varint(len(key)) + key
     if value is not None:
         payload += b"\x1a" + _varint(len(value)) + value
-    if command == _PUT:
-        # The version, which this client does not use.
-        payload += b"\x20\x00"
+    if command == _PUT or version:
+        payload += b"\x20" + _varint(version)
     return payload
 
 

@@ -125,6 +125,9 @@ impl Engine {
                 self.requeue(index);
                 continue;
             }
+            if self.slots[index].kind.is_scan() {
+                self.page_size.on_timeout(now);
+            }
             let attempts = &mut self.slots[index].attempts;
             attempts.retries += 1;
             attempts.may_have_executed = true;

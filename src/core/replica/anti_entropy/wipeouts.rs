@@ -8,7 +8,7 @@ use super::AntiEntropy;
 use crate::cluster::ClusterView;
 use violet_base::ids::MemberId;
 use violet_store::storage::digest::ALL_LEAVES;
-use violet_store::storage::{Cursor, Scan};
+use violet_store::storage::{Cursor, Scan, ScanValues};
 
 /// Wipeouts within this many nanoseconds of each other count as one wipeout of the cluster.
 const TOGETHER_NANOS: u64 = 10_000_000_000;
@@ -27,8 +27,10 @@ impl AntiEntropy {
         let suspects =
             shared.filter(|(_, partition, wiped_at)| own < *wiped_at && 0 < replica.size(*partition).records);
         suspects.take(SAMPLED_MAX).find_map(|(member, partition, wiped_at)| {
-            let (scan, mut is_refused) =
-                (Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), with_values: false, since: 0 }, false);
+            let (scan, mut is_refused) = (
+                Scan { leaves: ALL_LEAVES, cursor: Cursor::default(), values: ScanValues::None, since: 0 },
+                false,
+            );
             replica.scan_page(partition, scan, &mut |_, meta, _| {
                 is_refused = !meta.removed && meta.version.time <= wiped_at;
                 !is_refused

@@ -89,7 +89,7 @@ impl Access {
         let permission =
             admitted.map_err(|refusal| self.refuse_via(now, &request, reply_to, refusal, outbox)).ok()?;
         outbox.count(Metric::ClientEncrypted);
-        Some((request, Trust { permission, is_unverified: false }, reply_to))
+        Some((request, Trust { permission, is_unverified: false, is_vouched: true }, reply_to))
     }
 
     /// Decrypts a request, and returns its session. That may be a new one.

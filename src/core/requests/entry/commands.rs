@@ -63,7 +63,10 @@ impl Requests {
             }
             Operation::GetMembershipList => shared.answer_text(turn, client, &list_members(turn.view)),
             Operation::GetPlacement { offset } => shared.answer_placement(turn, client, offset),
-            Operation::Unknown(scan::COMMAND) => self.scanner().on_query(turn, client, datagram.bytes),
+            Operation::Unknown(scan::COMMAND) => {
+                let is_known = trust.is_vouched || datagram.from.ip().to_canonical().is_loopback();
+                self.scanner().on_query(turn, client, datagram.bytes, is_known);
+            }
             Operation::Unknown(HELLO_COMMAND) => match Hello::decode(client.format, datagram.bytes) {
                 Some(hello) => shared.access.answer_hello(
                     turn.now,

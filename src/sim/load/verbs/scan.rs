@@ -35,7 +35,7 @@ impl Scan {
         (self.send_at <= now).then(|| {
             self.send_at = now + RETRY_EVERY;
             let mut datagram = Vec::new();
-            Query { cursor: &self.cursor, prefix: &self.name }.encode(
+            Query { cursor: &self.cursor, prefix: &self.name, page_bytes: u16::MAX }.encode(
                 Format::Protobuf,
                 self.id,
                 &mut datagram,

@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use violet_base::time::Duration;
 use violet_client::RetryPolicy;
 use violet_client::wire::{self, item};
-use violet_wire::scan::{COMMAND, DISABLED, INCOMPLETE, Page, Query};
+use violet_wire::scan::{COMMAND, DISABLED, INCOMPLETE, PAGE_BYTES_MIN, Page, Query};
 use violet_wire::{Format, MessageId, Status};
 
-/// No reply may be longer.
-const REPLY_BYTES_MAX: usize = 8_000;
+/// No reply may exceed its page size by more.
+const OVERHEAD_BYTES_MAX: usize = 320;
 /// A scan pauses after this many pages, so that one that never ends shows in the transcript.
 const PAGES_MAX: usize = 2_000;
 
@@ -73,7 +73,7 @@ impl Script {
         Ok(if failed == 0 { Vec::new() } else { vec![format!("{failed} failed")] })
     }
 
-    /// `[prefix=P] [pages=N] [report=yes] [timed=yes] via NODES`. Begins a scan, or continues the one that `pages` has paused.
+    /// `[prefix=P] [pages=N] [page-bytes=N] [report=yes] [timed=yes] via NODES`. Begins a scan, or continues the one that `pages` has paused.
     pub(super) fn scan(&mut self, rest: &str) -> Output {
         let (options, nodes) = rest.split_once("via ").ok_or("expected 'via NODES'")?;
         let (nodes, prefix) = (self.nodes(nodes)?, option(options, "prefix").unwrap_or_default().as_bytes());
@@ -83,14 +83,14 @@ impl Script {
             expected: self.scans.written.iter().filter(|name| name.starts_with(prefix)).cloned().collect(),
             ..OpenScan::default()
         });
-        let began = self.world()?.now;
+        let (began, page_bytes) = (self.world()?.now, number(options, "page-bytes", 0)? as u16);
         for node in nodes.into_iter().cycle().take(number(options, "pages", PAGES_MAX)?) {
             let Some(reply) =
-                self.request_page(node, Query { cursor: &scan.cursor, prefix: &scan.prefix })?
+                self.request_page(node, Query { cursor: &scan.cursor, prefix: &scan.prefix, page_bytes })?
             else {
                 return Ok(vec!["no answer".into()]);
             };
-            if REPLY_BYTES_MAX < reply.len() {
+            if usize::from(page_bytes.max(PAGE_BYTES_MIN)) + OVERHEAD_BYTES_MAX < reply.len() {
                 return Err(format!("a reply has {} bytes", reply.len()));
             }
             let response =

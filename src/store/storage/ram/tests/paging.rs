@@ -26,7 +26,7 @@ fn check(extra: u32, leaves: u32, disturb: impl Fn(&Ram, u32)) -> usize {
     while let Some(cursor) = next {
         next = engine.scan_page(
             0,
-            Scan { leaves, cursor, with_values: true, since: 0 },
+            Scan { leaves, cursor, values: crate::storage::ScanValues::All, since: 0 },
             &mut |key, _, value| {
                 assert_eq!(Ok(key.as_bytes()), value);
                 seen.insert(*key);

@@ -63,7 +63,10 @@ final class Command {
     }
 
     byte[] payload() {
-        return Wire.payload(
-            code, code == Protocol.ITEM ? null : code == Protocol.SCAN ? SCAN_REPORT_KEY : key.array(), field);
+        return Wire.payload(code, code == Protocol.ITEM ? null : key.array(), field);
+    }
+
+    byte[] scanPayload(int pageBytes) {
+        return Wire.payload(code, SCAN_REPORT_KEY, field, pageBytes);
     }
 }

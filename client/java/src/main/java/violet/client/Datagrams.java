@@ -243,6 +243,9 @@ final class Datagrams {
                 // A course server may ignore pieces.
                 flight.datagrams.add(first.datagram());
             }
+        } else if (first.command.code == Protocol.SCAN) {
+            byte[] id = engine.isLimited ? engine.limitedId(Protocol.READ_MAGIC, first.id.array()) : first.id.array();
+            flight.datagrams = List.of(Wire.envelope(id, first.command.scanPayload(client.transports.pageBytes(now))));
         } else if (engine.isLimited && !first.command.isWrite && first.command.code != Protocol.GET_SIBLINGS
                 && first.streamFailure == null) {
             byte[] id = engine.limitedId(Protocol.READ_MAGIC, first.id.array());
@@ -744,6 +747,9 @@ final class Datagrams {
             request.turn += movesOn && !isExhausted(request, now) ? 1 : 0;
         }
         onSilence(flight, now);
+        if (first.command.code == Protocol.SCAN) {
+            client.transports.onPageLost(now);
+        }
         if (flight.pieced != null) {
             first.batchId = flight.isBatch() ? null : flight.id;
         }

@@ -25,6 +25,10 @@ final class Transports {
     private static final int SLOW_START_ROUND_TRIPS = 4;
     /** Up to this RTT, a stream's limited send buffer still carries about 500 Mbit/s. */
     private static final long NEAR_MS_MAX = 4;
+    /** The bytes of names in a page of a scan. A timeout halves them, until there was none for a while. */
+    private static final int PAGE_BYTES_MIN = 7_680;
+    private static final int PAGE_BYTES_MAX = 48 << 10;
+    private static final long PAGE_REDUCED_FOR_MS = 30_000;
 
     private final Violet client;
     /** How long a request waits for a stream to open, if datagrams can carry it. Tests raise it. */
@@ -34,10 +38,21 @@ final class Transports {
     private volatile long narrowUntilMs;
     /** A long reply was lost shortly before. */
     volatile long congestedUntilMs;
+    private volatile int reducedPageBytes;
+    private volatile long pageReducedUntilMs;
     final Lengths lengths = new Lengths();
 
     Transports(Violet client) {
         this.client = client;
+    }
+
+    int pageBytes(long now) {
+        return now < pageReducedUntilMs ? reducedPageBytes : PAGE_BYTES_MAX;
+    }
+
+    void onPageLost(long now) {
+        reducedPageBytes = Math.max(pageBytes(now) / 2, PAGE_BYTES_MIN);
+        pageReducedUntilMs = now + PAGE_REDUCED_FOR_MS;
     }
 
     void onSilence(int attempts, long now) {

@@ -32,6 +32,10 @@ final class Wire {
     private Wire() {}
 
     static byte[] payload(int command, byte[] key, byte[] value) {
+        return payload(command, key, value, 0);
+    }
+
+    static byte[] payload(int command, byte[] key, byte[] value, int version) {
         int length = (key == null ? 0 : key.length) + (value == null ? 0 : value.length);
         ByteBuffer out = ByteBuffer.allocate(length + ENVELOPE_BYTES_MAX).put((byte) (1 << 3));
         varint(out, command);
@@ -41,9 +45,8 @@ final class Wire {
         if (value != null) {
             bytes(out, 3, value);
         }
-        if (command == Protocol.PUT) {
-            // The version, which this client does not use.
-            out.put((byte) (4 << 3)).put((byte) 0);
+        if (command == Protocol.PUT || version != 0) {
+            varint(out.put((byte) (4 << 3)), version);
         }
         return Arrays.copyOf(out.array(), out.position());
     }
