@@ -3,11 +3,11 @@
 //! Invariant: the listed members change only while this node reaches a majority of them, so no join and no timeout lets a
 //! minority found a configuration.
 
-use super::Step;
 use super::message::{Body, Doubts, Wish};
 use super::planning::VOTERS_MIN;
 use super::value::{Absence, Activation, Configuration, Id, Life};
 use super::voting::Plan;
+use super::{Configurator, Step};
 use violet_base::ids::MemberId;
 use violet_base::sorted::{VecMap, VecSet};
 use violet_base::time::{Duration, Instant};
@@ -27,6 +27,16 @@ pub(super) struct Founding {
     pub(super) doubts_layout: bool,
     /// Whether another member has asked for the founding.
     pub(super) is_wished: bool,
+    /// See [`Configurator::set_stranded`].
+    is_stranded: bool,
+}
+
+impl Configurator {
+    /// Sets whether this process has started empty and met none of its seeds. The nodes that have joined through it then
+    /// know no more of the cluster than it does, so they do not count.
+    pub(crate) fn set_stranded(&self, is_stranded: bool) {
+        self.state.lock().founding.is_stranded = is_stranded;
+    }
 }
 
 impl Step<'_, '_> {
@@ -54,7 +64,12 @@ impl Step<'_, '_> {
         };
         let is_expected = self.state.founding.listed.is_none()
             && (2..=listed.len() - absent.len()).contains(&self.node.bootstrap_expect);
-        2 * absent.len() < listed.len() || (2 * absent.len() == listed.len() && wins_tie()) || is_expected
+        let is_majority = 2 * absent.len() < listed.len() || (2 * absent.len() == listed.len() && wins_tie());
+        (is_majority && !self.is_stranded()) || is_expected
+    }
+
+    fn is_stranded(&self) -> bool {
+        self.state.founding.is_stranded && self.state.founding.listed.is_none()
     }
 
     /// The listed members that this node does not reach, if it needs any of them for a founding.
@@ -129,11 +144,12 @@ impl Step<'_, '_> {
         founders
     }
 
-    /// A new node takes the proposer's word, because its seeds may include members that the cluster has removed.
+    /// A new node that has met a seed takes the proposer's word, because its other seeds may include members that the cluster has removed.
     pub(super) fn may_vote_on_founding(&self) -> bool {
         self.node.states.condition().has_joined()
             && self.state.held_until.is_none()
-            && (self.state.founding.listed.is_none() || self.lacking_founders().is_none())
+            && ((self.state.founding.listed.is_none() && !self.is_stranded())
+                || self.lacking_founders().is_none())
     }
 
     /// Whether a command has needed a configuration.
