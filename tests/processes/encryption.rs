@@ -96,7 +96,8 @@ impl Site {
         let output = command.args(arguments.split_whitespace()).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{arguments}: {text:.500}");
-        text
+        // A node that has just started holds items back.
+        text.replace("violet-client: no reply yet, still trying …\n", "")
     }
 
     #[track_caller]

@@ -272,7 +272,7 @@ fn a_drain_delivers_the_replies_and_says_when_it_gives_up() {
 
 #[test]
 fn a_drain_reports_commands_that_time_out() {
-    let (mut nodes, port) = separate_nodes(2, &["--replicas=1"]);
+    let (mut nodes, port) = separate_nodes(2, &["--replicas=1", "--minority-items=serve"]);
     nodes[1].kill();
     // About half of these keys have lost their only replica.
     Client::connect(port).send((0..32).map(|key| format!("touch k{key} 1 noreply\r\n")).collect::<String>());

@@ -860,6 +860,7 @@ final class VioletTest {
             equal(sequence, 4098);
         }
         Violet.Session session = new Violet.Session();
+        session.nextId(0);
         session.sequence = -1;
         byte[] last = session.nextId(0);
         byte[] wrapped = session.nextId(1);

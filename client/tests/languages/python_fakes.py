@@ -119,6 +119,7 @@ class Network:
         self.nodes, self.now, self.rtt = nodes, 0.0, 0.001
         self.sent, self.sockets, self.tags = [], [], {}
         clock = types.SimpleNamespace(perf_counter=lambda: self.now, sleep=lambda seconds: self.wait([], [], seconds))
+        clock.time = clock.perf_counter
         sockets = types.SimpleNamespace(**{**vars(socket), "socket": self.open})
         patch = mock.patch.multiple(violet, time=clock, socket=sockets, _wait=self.wait, _RANDOM=random.Random(1))
         patch.start()

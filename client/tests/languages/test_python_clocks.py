@@ -19,6 +19,7 @@ class Clocks(Warm):
         super().setUp()
         self.client_offset = self.node_offset = 0.0
         clock = types.SimpleNamespace(perf_counter=lambda: time.perf_counter() + self.client_offset, sleep=time.sleep)
+        clock.time = time.time
         self.patch(time=clock)
 
     def node(self) -> StreamNode:
@@ -64,7 +65,7 @@ class Clocks(Warm):
         asyncio.run(write())
 
     def test_a_stream_is_renewed_while_the_clock_stands_still(self) -> None:
-        self.patch(time=types.SimpleNamespace(perf_counter=lambda: 1.0))
+        self.patch(time=types.SimpleNamespace(perf_counter=lambda: 1.0, time=time.time))
         client = self.warm(self.node())
         self.node_offset += 7
         with mock.patch.object(violet._Streams, "back_off", side_effect=AssertionError):

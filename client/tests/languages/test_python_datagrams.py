@@ -255,6 +255,8 @@ class Commands(unittest.TestCase):
         sizes = []
 
         def node(request):
+            if fields(request)[1] != violet._SCAN:
+                return succeed(request)
             sizes.append(fields(request)[4])
             return [reply(request, value=b"\0\1a")] if sizes[-1] < 20_000 else []
 

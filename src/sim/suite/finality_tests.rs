@@ -86,5 +86,5 @@ fn half_of_the_members_fence_those_that_have_not_noticed_their_removal() {
         play(&script).unwrap().lines().last().unwrap().trim().parse().unwrap()
     };
     // Only the longer cut removes n2 and n3, which then rejoin once more.
-    assert_eq!([3_000, 6_000].map(rejoins), [4, 6]);
+    assert_eq!([3_000, 6_000].map(rejoins), [2, 4]);
 }

@@ -44,21 +44,21 @@ fn a_crash_just_after_gc_loses_no_retained_tombstone() {
 }
 
 #[test]
-fn a_hot_key_survives_beside_a_smaller_or_dead_node() {
+fn a_hot_key_survives_beside_a_smaller_or_forgotten_node() {
     let round = |round: usize| {
         let sets: String =
             (0..8).map(|it| format!("set c{round}.{it} 0 0 20000 noreply; x*20000; ")).collect();
         format!("mc n0 {sets}mg hot s\nrun 100ms\n")
     };
-    let rounds: String = (0..70).map(round).collect();
+    let rounds: String = (0..100).map(round).collect();
     for fault in [
         "memory-mib=64 n2:memory-mib=32 n2:batch-datagrams=124",
-        "memory-mib=32 batch-datagrams=96 forget-after-ms=600000\ncrash n2\nrun 5s",
+        "memory-mib=32 batch-datagrams=96 forget-after-ms=600000\ncrash n2\nrun 5s\nforget n2 via n0\nrun 25s",
     ] {
         let script =
             format!("nodes 3 when-full=evict {fault}\nmc n0 set hot 0 0 1; x\n{rounds}mc n0 mg c0.0");
         let played = play(&script).unwrap();
-        assert!(played.matches("  HD s1\n").count() == 70 && played.ends_with("  EN\n"), "{fault}");
+        assert!(played.matches("  HD s1\n").count() == 100 && played.ends_with("  EN\n"), "{fault}");
     }
 }
 

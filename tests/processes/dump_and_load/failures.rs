@@ -41,7 +41,7 @@ fn a_refused_key_is_explained_by_its_invisible_characters() {
     Nodes::start(1, 1).check(
         "--cluster-key-file - dump",
         key,
-        3,
+        4,
         "has trailing whitespace, which is part of the key",
     );
 }

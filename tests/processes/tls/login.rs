@@ -74,7 +74,9 @@ fn a_read_only_user_changes_nothing() {
     for command in writes {
         assert_eq!(reader.ask(command), refusal, "{:.20}", command);
     }
-    assert_eq!(reader.ask("delete k noreply\r\nmn"), "MN");
+    let mut quiet = node.plain();
+    assert_eq!(quiet.log_in(READER), "STORED");
+    assert_eq!(quiet.ask("delete k noreply\r\nmn"), "", "a refused write with noreply closes the connection");
     let mut binary = node.plain();
     assert_eq!(binary.binary(0x21, 0, "PLAIN", "\0report\0r3ad").0, 0);
     for (opcode, extra_bytes, key) in [(1, 8, "k"), (0x14, 0, "k"), (5, 20, "k"), (0x1d, 4, "k"), (8, 0, "")]

@@ -113,6 +113,9 @@ impl Stage {
     fn start_clone(&mut self, node: usize, spare: usize) {
         let living = self.world.living();
         self.world.clone_disk(node, spare);
+        // Without a member as its seed, the copy would refuse to start.
+        let seeds = Vec::from_iter(living.iter().map(|member| self.world.hosts[*member].address));
+        self.world.hosts[spare].members.extend(seeds);
         if self.rng.chance(500_000) {
             self.world.partition(&[spare], &living, true);
         }
