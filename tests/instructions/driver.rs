@@ -58,6 +58,9 @@ impl Driver {
         let mut world = World::new(1, vec![plan; nodes], nodes, quiet());
         (0..nodes).for_each(|node| world.start(node));
         world.run_for(SETTLE * 2);
+        // The first item command founds the item guard's configuration, which needs the controllers.
+        world.send_memcached(FRONT_END, b"get absent\r\n");
+        world.run_for(SETTLE);
         assert_eq!(convergence::restless(&world), [""; 0], "the cluster is at rest");
         let connection = Connection::new(1, world.now);
         Self { hosts: world.hosts, now: world.now, connection, options, scratch: Vec::new() }
