@@ -219,14 +219,23 @@ fn is_staying(host: &Host) -> bool {
 
 /// Starts a process on a machine. It keeps its seed list if that names a running member, and otherwise joins through
 /// a running member, if there is one.
-/// A strict directory whose ID another node has taken is emptied.
+/// A strict directory whose ID another node has taken is emptied. A moved node that is taken for a copy gets all members as seeds.
 pub fn revive(world: &mut World, node: usize) {
     let said = world.hosts[node].news.len();
     start_with_seeds(world, node);
-    if world.hosts[node].news[said..].iter().any(|line| line.contains(DISPLACED)) {
+    let has_said = |text: &str| world.hosts[node].news[said..].iter().any(|line| line.contains(text));
+    if has_said(DISPLACED) {
         world.lose_disk(node, true);
         start_with_seeds(world, node);
+    } else if has_said("list a running member") {
+        start_with_all_as_seeds(world, node);
     }
+}
+
+fn start_with_all_as_seeds(world: &mut World, node: usize) {
+    let members = world.hosts.iter().filter(|host| 0 < host.boots && !host.is_gone);
+    world.hosts[node].members = members.map(|host| host.address).collect();
+    world.start(node);
 }
 
 /// Part of the error message that rejects a strict data directory whose ID another node has taken.
@@ -240,9 +249,7 @@ fn start_with_seeds(world: &mut World, node: usize) {
         Some(via) if !up.iter().any(|other| is_listed(*other)) => world.join(node, *via),
         None if world.history.is_strict => {
             // A short list could consist of nodes with empty disks, which would found a second layout register.
-            let members = world.hosts.iter().filter(|host| 0 < host.boots && !host.is_gone);
-            world.hosts[node].members = members.map(|host| host.address).collect();
-            world.start(node);
+            start_with_all_as_seeds(world, node);
         }
         Some(_) | None => world.start(node),
     }
