@@ -3,6 +3,7 @@
 //! Invariant: after each step every node lists exactly the running members, and a move leaves the layout unchanged.
 
 use super::Stage;
+use crate::faults::revive;
 use crate::world::host::{Host, State};
 use violet_base::ids::MemberId;
 use violet_base::limits::Limits;
@@ -83,7 +84,7 @@ impl Stage {
             self.stop_if_needed(node);
             self.world.move_to_new_address(node);
             self.wait_up_to(2);
-            self.world.start(node);
+            revive(&mut self.world, node);
             self.await_ready(&[node]);
         }
     }
@@ -136,7 +137,7 @@ impl Stage {
         let via = *self.world.living().iter().find(|other| **other != node).expect("there are three or more");
         self.tally.joins += 1;
         self.world.swap_addresses(node, spare);
-        self.world.start(node);
+        revive(&mut self.world, node);
         self.await_ready(&[node]);
         self.world.join(spare, via);
         if !self.holds_within(DETECTED_WITHIN, |stage| stage.world.hosts[spare].unready().is_none()) {
