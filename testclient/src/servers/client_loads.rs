@@ -35,8 +35,12 @@ pub enum Interface {
     Unrouted,
     /// Items through the Rust client library.
     Library,
+    /// Blocking calls of unsorted keys through that library, with a thread per client.
+    Calls,
     /// Pipelined commands on the memcached port.
     Memcached,
+    /// The same, with a TTL of one second.
+    ExpiringSets,
     /// One multi-key `get` per pipeline.
     MultiGet,
 }
@@ -98,6 +102,15 @@ impl ClientLoad {
     /// Nearly every set is of a new key.
     pub const FULL_CACHE: Self =
         Self { nodes: 1, keys: 100 * CACHE_FILL_KEYS, is_full_cache: true, ..Self::MEMCACHED_SETS };
+    /// Nearly every item expires before it is overwritten.
+    pub const EXPIRING_SETS: Self = Self {
+        nodes: 1,
+        interface: Interface::ExpiringSets,
+        keys: 10_000_000,
+        clients: 12,
+        depth: 32,
+        ..Self::MEMCACHED_SETS
+    };
     /// About 50 MB, which fit in a default node.
     pub const APPLICATION: Self = Self {
         mtu: Some(1_500),
@@ -140,7 +153,8 @@ impl ClientLoad {
     /// `None` for a load in Violet's own protocol.
     pub fn memcached_protocol(&self) -> Option<Protocol> {
         match self.interface {
-            Interface::Routed | Interface::Unrouted | Interface::Library => None,
+            Interface::Routed | Interface::Unrouted | Interface::Library | Interface::Calls => None,
+            Interface::ExpiringSets => Some(Protocol::MemcachedCommands(Verb::SetForSecond)),
             Interface::Memcached => Some(Protocol::MemcachedCommands(Verb::Set)),
             Interface::MultiGet => Some(Protocol::Memcached),
         }
@@ -161,7 +175,9 @@ impl ClientLoad {
 
     /// Stores every key that the load expects, or fills a cache until it evicts.
     pub fn preload(&self, Endpoint { protocol, servers }: &Endpoint, seed: u64) -> Result<()> {
-        if matches!(self.change, Change::Increment | Change::Lock) {
+        if matches!(self.change, Change::Increment | Change::Lock)
+            || self.interface == Interface::ExpiringSets
+        {
             return Ok(());
         }
         let keys = if self.is_full_cache { CACHE_FILL_KEYS } else { self.keys };
@@ -185,7 +201,7 @@ impl ClientLoad {
             .with_change(self.change))
     }
 
-    fn workload(&self, seed: u64) -> Workload {
+    pub fn workload(&self, seed: u64) -> Workload {
         let Self { shape, keys, value_bytes, get_percent, clients, depth, .. } = *self;
         Workload { seed, shape, keys, value_bytes, get_percent, clients, depth }
     }

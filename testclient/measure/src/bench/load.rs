@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::codec::Kind;
+use super::codec::{Answer, Kind};
 use crate::values::Random;
 
 /// The upper bound of the latency histograms. Longer latencies are clamped.
@@ -127,6 +127,27 @@ impl Tally {
     /// Resets the statistics after the warm-up, except for wrong replies. Requests in flight are not affected.
     pub fn begin_measuring(&mut self) {
         *self = Self { wrong: self.wrong, ..Self::new() };
+    }
+
+    /// Counts the answers of a pipeline. They all have its latency.
+    pub(super) fn count_pipeline(
+        &mut self,
+        answers: impl IntoIterator<Item = Option<Answer>>,
+        took: Duration,
+    ) {
+        let mut right = 0;
+        for answer in answers {
+            match answer {
+                Some(Answer::Right) => right += 1,
+                Some(Answer::Refused) => self.refused += 1,
+                Some(Answer::Wrong) => self.wrong += 1,
+                Some(Answer::Partial) | None => self.lost += 1,
+            }
+        }
+        if 0 < right {
+            self.answered += right;
+            self.latency.saturating_record_n(took.as_nanos() as u64, right);
+        }
     }
 
     /// Counts a correct reply with its latency.

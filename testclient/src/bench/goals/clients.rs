@@ -3,18 +3,23 @@
 //! Each side has servers of its own, which run throughout and take turns.
 //! See "Client goals" in `testclient/records/benchmark-rows.md`.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
-use violet_measure::bench::pipelined::{Change, Protocol, ThroughLibrary};
+use violet_measure::bench::pipelined::{Calls, Change, Protocol, ThroughLibrary};
 use violet_measure::bench::{Peer, Pinning, is_installed, with_loopback_mtu};
 
 use super::outcome::{Measured, skip};
 use super::rows::Baseline;
 use super::runner::Runner;
-use super::sample::{BEST_CASE, MEMCACHED, PROXIED, VIOLET};
+use super::sample::{self, BEST_CASE, MEMCACHED, PROXIED, VIOLET};
 use crate::bench::subjects::{self, FSYNC_ALWAYS, PORTS, REPLICAS, Running, Sharding};
 use crate::bench::turns::with_long_timeouts;
 use crate::servers::client_loads::{ClientLoad, Endpoint, Interface, memcached_stat};
 use crate::servers::own::Home;
+
+/// After this long, items with a TTL of one second expire as fast as they are written.
+const EXPIRY_WARM_UP: Duration = Duration::from_secs(2);
 
 struct Side {
     series: &'static str,
@@ -44,12 +49,22 @@ fn compare(runner: &Runner<'_>, load: ClientLoad, baseline: Baseline) -> Measure
             if side.load.change == Change::FailedAdd {
                 side.load.preload(&side.endpoint, runner.seed)?;
             }
-            let mut stream = side.load.open(&side.endpoint, runner.seed, round)?;
-            if side.series == VIOLET && side.load.interface == Interface::Library {
-                let stream = &mut ThroughLibrary::new(stream, &side.endpoint.servers)?;
-                return runner.take_round(side.series, stream, &side.cluster);
+            let Side { series, load, endpoint, cluster, .. } = side;
+            let open = || load.open(endpoint, runner.seed, round);
+            match load.interface {
+                Interface::Calls => {
+                    let workload = load.workload(runner.seed);
+                    let calls = &mut Calls::new(endpoint.protocol, &endpoint.servers, workload, round)?;
+                    runner.take_round(series, calls, cluster)
+                }
+                Interface::Library if *series == VIOLET => {
+                    runner.take_round(series, &mut ThroughLibrary::new(open()?, &endpoint.servers)?, cluster)
+                }
+                Interface::ExpiringSets => {
+                    sample::take(series, &mut open()?, &cluster.pids, EXPIRY_WARM_UP, runner.sample, 1)
+                }
+                _ => runner.take_round(series, &mut open()?, cluster),
             }
-            runner.take_round(side.series, &mut stream, &side.cluster)
         })
     })?;
     let mut notes: Vec<_> = sides.into_iter().filter_map(|side| side.note).collect();

@@ -147,6 +147,7 @@ impl Outcome {
             (Some(_), Some(_)) => Verdict::Missed,
         };
         notes.extend(seconds_without_service.map(|seconds| format!("{seconds} s without service")));
+        notes.extend(baseline.and_then(|peer| busiest_nodes(&samples, peer)));
         notes.extend(caveats(row.method, &samples));
         Self { row, figure, baseline, ratios, seconds_without_service, verdict, notes, samples }
     }
@@ -212,15 +213,12 @@ fn ratios(samples: &[Sample]) -> BTreeMap<&'static str, Summary> {
     series_names().filter(|&name| name != VIOLET).filter_map(ratio).collect()
 }
 
-/// The least favourable comparison with a store, except that the 15-node goals on plain loopback are set against Valkey.
+/// The least favourable comparison with a store.
 fn baseline(method: Method, ratios: &BTreeMap<&'static str, Summary>) -> Option<&'static str> {
     let mut names: Vec<_> =
         ratios.keys().copied().filter(|name| ![ECHO, WITHOUT_IO].contains(name)).collect();
     names.sort_by(|a, b| ratios[a].median.total_cmp(&ratios[b].median));
     match method {
-        Method::Compare(Comparison { nodes: 15, mtu: None, .. }) => {
-            names.into_iter().find(|&name| name == Peer::Valkey.name())
-        }
         Method::Memory => names.pop(),
         Method::Course(course) if course.quantity().is_some() => None,
         _ => names.first().copied(),
@@ -254,6 +252,17 @@ fn faults(method: Method, samples: &[Sample]) -> Vec<String> {
         }
     }
     faults
+}
+
+/// The CPU time of each side's busiest node, which limits a cluster of separate machines. One node needs no such note.
+fn busiest_nodes(samples: &[Sample], peer: &str) -> Option<String> {
+    let is_cluster = |sample: &&Sample| 1 < sample.servers;
+    let [own, other] = [VIOLET, peer].map(|name| {
+        Summary::of(
+            series(samples, name).filter(is_cluster).filter_map(|it| it.busiest_server_cpu_us_per_request),
+        )
+    });
+    Some(format!("busiest node: {:.2} µs per request, {peer} {:.2}", own?.median, other?.median))
 }
 
 /// The goodput of the floods without and with a light client, and that client's replies.
@@ -347,8 +356,7 @@ mod tests {
         check("n1-d16", &samples, Some(2.0), Verdict::Reached);
         check("n1-d64", &samples, Some(2.0), Verdict::Missed);
         check("memory", &samples, Some(3.0), Verdict::Missed);
-        check("n15-d64", &samples, Some(3.0), Verdict::Reached);
-        check("n15-d64", &samples[..4], None, Verdict::Skipped);
+        check("n15-d64", &samples, Some(2.0), Verdict::Reached);
         check("n1-d64-mtu", &samples, Some(2.0), Verdict::Measured);
         samples[0].fragments = 1;
         check("n1-d64-mtu", &samples, Some(2.0), Verdict::Failed);
@@ -357,9 +365,23 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_row_names_the_cost_at_both_busiest_nodes() {
+        let notes = |servers| {
+            let sample = |series, micros| Sample {
+                servers,
+                busiest_server_cpu_us_per_request: Some(micros),
+                ..rates(series, &[1.0]).remove(0)
+            };
+            Outcome::of(named("calls-n15").unwrap()[0], vec![sample(VIOLET, 0.3), sample("redis", 0.5)]).notes
+        };
+        assert_eq!(notes(15), ["busiest node: 0.30 µs per request, redis 0.50"]);
+        assert!(notes(1).is_empty());
+    }
+
+    #[test]
     fn client_rows_have_goals_and_use_the_faster_baseline() {
         let rows = named("clients").unwrap();
-        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (26, 20));
+        assert_eq!((rows.len(), rows.iter().filter_map(|row| row.goal).count()), (33, 23));
         let mut samples = [rates(VIOLET, &[6.0]), rates("redis", &[6.0]), rates("valkey", &[2.0])].concat();
         check("n15-d64-mtu", &samples, Some(1.0), Verdict::Reached);
         samples[0].fragments = 1;

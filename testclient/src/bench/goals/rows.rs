@@ -28,7 +28,7 @@ const OTHER_CLIENT_ROWS: [&str; 3] = ["n1-d64", "n15-d64-mtu", "strict-batched"]
 const NODE: &str = "node";
 const CLUSTER: &str = "cluster";
 /// Further groups, each with its rows.
-const GROUPS: [(&str, &str); 9] = [
+const GROUPS: [(&str, &str); 10] = [
     (
         NODE,
         "unloaded bursts-8 bursts-100 bursts-1k bursts-10k mostly-get n1-d16 n1-d64 n1-d1-c256 overload-raw overload-protobuf get-4k",
@@ -40,6 +40,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("open-loop", "sustained-course"),
     ("overload", "overload-raw overload-protobuf"),
     ("batches", "n1-d16 n1-d64"),
+    ("calls", "calls-n3 calls-n6 calls-n15 read-calls-n3 read-calls-n6 read-calls-n15"),
     ("disk", "puts-100 puts-1k log-100 log-1k"),
 ];
 
@@ -259,6 +260,8 @@ impl Row {
 const ONE_NODE_GETS: ClientLoad =
     ClientLoad { nodes: 1, interface: Interface::Memcached, ..ClientLoad::GETS };
 const MULTI_GETS: ClientLoad = ClientLoad { interface: Interface::MultiGet, depth: 100, ..ClientLoad::GETS };
+const CALLS: ClientLoad = ClientLoad { interface: Interface::Calls, ..ClientLoad::PLAIN };
+const READ_CALLS: ClientLoad = ClientLoad { get_percent: 100, ..CALLS };
 const SINGLE_SETS: ClientLoad =
     ClientLoad { keys: 10_000, get_percent: 0, clients: 64, depth: 1, ..ClientLoad::ITEMS };
 const DURABLE_SETS: ClientLoad = ClientLoad { is_durable: true, ..SINGLE_SETS };
@@ -504,6 +507,42 @@ pub const ROWS: &[Row] = &[
         goal: None,
     },
     Row {
+        name: "calls-n3",
+        what: "3 nodes, calls of 64 unsorted keys through the Rust client, half reads, WAIT 2",
+        method: Method::Clients(ClientLoad { nodes: 3, ..CALLS }, Baseline::Redis),
+        goal: None,
+    },
+    Row {
+        name: "calls-n6",
+        what: "6 nodes, calls of 64 unsorted keys through the Rust client, half reads, WAIT 2",
+        method: Method::Clients(ClientLoad { nodes: 6, ..CALLS }, Baseline::Redis),
+        goal: None,
+    },
+    Row {
+        name: "calls-n15",
+        what: "15 nodes, calls of 64 unsorted keys through the Rust client, half reads, WAIT 2",
+        method: Method::Clients(ClientLoad { nodes: 15, ..CALLS }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(0.6)),
+    },
+    Row {
+        name: "read-calls-n3",
+        what: "3 nodes, calls of 64 unsorted keys through the Rust client, only reads",
+        method: Method::Clients(ClientLoad { nodes: 3, ..READ_CALLS }, Baseline::Redis),
+        goal: None,
+    },
+    Row {
+        name: "read-calls-n6",
+        what: "6 nodes, calls of 64 unsorted keys through the Rust client, only reads",
+        method: Method::Clients(ClientLoad { nodes: 6, ..READ_CALLS }, Baseline::Redis),
+        goal: None,
+    },
+    Row {
+        name: "read-calls-n15",
+        what: "15 nodes, calls of 64 unsorted keys through the Rust client, only reads",
+        method: Method::Clients(ClientLoad { nodes: 15, ..READ_CALLS }, Baseline::Redis),
+        goal: Some(Goal::AtLeast(0.9)),
+    },
+    Row {
         name: "items",
         what: "3 nodes, depth 64: items with long names and TTLs / plain keys",
         method: Method::Clients(ClientLoad::ITEMS, Baseline::Violet(&ClientLoad::PLAIN)),
@@ -582,6 +621,12 @@ pub const ROWS: &[Row] = &[
         name: "full-cache",
         what: "one node, memcached sets into a full cache at depth 64",
         method: Method::Clients(ClientLoad::FULL_CACHE, Baseline::Memcached),
+        goal: Some(Goal::AtLeast(0.8)),
+    },
+    Row {
+        name: "expiring-sets",
+        what: "one node, memcached sets with a 1 s TTL at depth 32",
+        method: Method::Clients(ClientLoad::EXPIRING_SETS, Baseline::Memcached),
         goal: Some(Goal::AtLeast(0.8)),
     },
     Row {

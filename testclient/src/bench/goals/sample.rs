@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 use violet_cli_support::process;
 use violet_measure::bench::Stream;
@@ -56,6 +57,8 @@ pub struct Sample {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub light_client_share: Option<f64>,
     pub fragments: u64,
+    /// The number of server processes.
+    pub servers: usize,
     pub server_cpu_us_per_request: Option<f64>,
     pub busiest_server_cpu_us_per_request: Option<f64>,
     pub generator_cpu_us_per_request: Option<f64>,
@@ -96,7 +99,10 @@ pub fn take_while(
     (warm_up, interval): (Duration, Duration),
     mut needs_more: impl FnMut(u32) -> Result<bool>,
 ) -> Result<Vec<Sample>> {
-    let own_nanos = || process::cpu_nanos(&[std::process::id()]).unwrap_or(0);
+    // This clock includes the threads that have ended.
+    let own_nanos = || {
+        Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).map_or(0, |time| time.as_nanos() as u64)
+    };
     let each_nanos = || Vec::from_iter(pids.iter().map(|&pid| process::cpu_nanos(&[pid]).unwrap_or(0)));
     let read = || (Instant::now(), own_nanos(), Counters::look(pids), each_nanos());
     stream.run(warm_up)?;
@@ -121,6 +127,7 @@ pub fn take_while(
             lost: tally.lost,
             wrong: tally.wrong,
             fragments: used.fragments,
+            servers: pids.len(),
             server_cpu_us_per_request: each(used.processor_nanos / 1_000),
             busiest_server_cpu_us_per_request: busiest.and_then(|nanos| each(nanos / 1_000)),
             generator_cpu_us_per_request: each(own_after.saturating_sub(own_before) / 1_000),

@@ -17,6 +17,7 @@ use super::runner::Runner;
 use super::sample::{self, VIOLET};
 use super::strict::{STRICT, await_complete_chains};
 use crate::bench::subjects::PORTS;
+use crate::servers::client_loads::ClientLoad;
 use crate::servers::nodes::{BUFFERED, with_default};
 use crate::servers::own::{Home, OwnCluster};
 use violet_measure::interrupt::Stop;
@@ -24,8 +25,6 @@ use violet_measure::interrupt::Stop;
 const CONNECTIONS: usize = 12;
 const DEPTH: usize = 32;
 const HOT_KEYS: u32 = 3_000;
-/// The key count of the TTL row: large enough that nearly all items expire before they are overwritten.
-const EXPIRING_KEYS: u32 = 10_000_000;
 const FILL_SHARE: f64 = 0.9;
 const FILL_VALUE_BYTES: usize = 1_000;
 /// An overestimate of the memory per fill record, so that the fill approaches [`FILL_SHARE`] from below.
@@ -71,7 +70,7 @@ fn load(runner: &Runner<'_>, method: Steady, cluster: &OwnCluster, ports: &[Sock
         }
         Steady::Expiring => {
             open(Verb::SetForSecond, hot)?.preload()?;
-            open(Verb::SetForSecond, Workload { keys: EXPIRING_KEYS, ..hot })?
+            open(Verb::SetForSecond, Workload { keys: ClientLoad::EXPIRING_SETS.keys, ..hot })?
         }
         Steady::StrictFull => {
             await_complete_chains(&cluster.servers)?;

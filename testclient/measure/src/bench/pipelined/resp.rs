@@ -191,6 +191,7 @@ fn write_length(bytes: usize, out: &mut Vec<u8>) {
 pub fn connect(server: &SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(server, TIMEOUT)?;
     stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
