@@ -3192,6 +3192,17 @@ public final class Violet implements AutoCloseable {
             return candidates.get(0);
         }
 
+        /** Those that are about as near as the nearest. */
+        List<Server> nearest(List<Server> servers) {
+            Map<SocketAddress, Long> known = far;
+            if (known.isEmpty()) {
+                return servers;
+            }
+            Function<Server, Long> rttMs = server -> known.getOrDefault(server.address, 0L);
+            long limitMs = about(servers.stream().mapToLong(rttMs::apply).min().orElse(0));
+            return servers.stream().filter(server -> rttMs.apply(server) <= limitMs).collect(Collectors.toList());
+        }
+
         /** Puts servers in the order for failover. Equally near ones keep theirs. */
         void sort(List<Server> servers) {
             Map<SocketAddress, Long> known = far;
@@ -3520,7 +3531,8 @@ public final class Violet implements AutoCloseable {
          */
         private boolean tryAtOnce(Request request, long now) throws IOException {
             sendError = null;
-            prepare(request, client.router.turns());
+            request.servers = client.router.route(request.command, client.router.turns());
+            assignId(request);
             client.router.skipForbidden(request);
             Flight flight = datagrams.frame(List.of(request), now);
             datagrams.send(flight, flight.server);
@@ -3675,19 +3687,39 @@ public final class Violet implements AutoCloseable {
                 }
                 hasStarted = true;
                 while (!queue.isEmpty() && Protocol.BATCH_REQUESTS_MAX <= room(traffic)) {
-                    List<Server> turns = client.router.turns();
-                    for (int count = 0; count < Protocol.BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
-                        Request request = Ordered.first(queue);
-                        queue.remove(request);
-                        if (!isShared || !request.command.isWrite || !tryMerge(request, now)) {
-                            prepare(request, turns);
-                            register(request);
-                            chooseTransport(request, now);
-                        }
-                    }
+                    admitBatch(queue, now);
                 }
             }
             return hasStarted;
+        }
+
+        /** Starts the first requests of a queue. The reads among them are routed together. */
+        private void admitBatch(Set<Request> queue, long now) {
+            List<Server> turns = client.router.turns();
+            List<Request> reads = new ArrayList<>();
+            for (int count = 0; count < Protocol.BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
+                Request request = Ordered.first(queue);
+                queue.remove(request);
+                if (!request.command.isWrite) {
+                    reads.add(request);
+                } else if (!isShared || !tryMerge(request, now)) {
+                    request.servers = client.router.route(request.command, turns);
+                    start(request, now);
+                }
+            }
+            client.router.routeReads(reads, turns);
+            for (Request read : reads) {
+                // An earlier one may have ended its call.
+                if (read.isOpen) {
+                    start(read, now);
+                }
+            }
+        }
+
+        private void start(Request request, long now) {
+            assignId(request);
+            register(request);
+            chooseTransport(request, now);
         }
 
         /** Submits one write in place of this one and its key's backlog, if that is possible. */
@@ -3740,9 +3772,7 @@ public final class Violet implements AutoCloseable {
             queue.blocked.addAll(behind);
         }
 
-        /** Gives a request its route and its ID. */
-        private void prepare(Request request, List<Server> turns) {
-            request.servers = client.router.route(request.command, turns);
+        private void assignId(Request request) {
             request.id = ByteBuffer.wrap(request.isInSession() ? client.session.begin(request) : newId());
         }
 
@@ -6151,10 +6181,53 @@ public final class Violet implements AutoCloseable {
 
         /** Puts the key's best reachable replica in front. */
         List<Server> route(Command command, List<Server> turns) {
+            List<Server> replicas = reachableReplicas(command);
+            if (replicas.isEmpty()) {
+                return turns;
+            }
+            Server listed = isSuspect(turns.get(0)) ? replicas.get(0) : turns.get(0);
+            return inFront(distances.choose(replicas, listed, command.isWrite), turns);
+        }
+
+        /**
+         * Routes up to 64 reads to few replicas, so that they share few batches. It repeatedly takes the replica that has
+         * most of the remaining keys. Ties are broken at random, so clients differ and all replicas serve.
+         */
+        void routeReads(List<Request> reads, List<Server> turns) {
+            if (reads.size() == 1) {
+                reads.get(0).servers = route(reads.get(0).command, turns);
+                return;
+            }
+            // By replica, a bit for each read that it can answer.
+            Map<Server, Long> masks = new IdentityHashMap<>();
+            long open = 0;
+            for (int place = 0; place < reads.size(); place++) {
+                reads.get(place).servers = turns;
+                for (Server replica : distances.nearest(reachableReplicas(reads.get(place).command))) {
+                    masks.merge(replica, 1L << place, (earlier, bit) -> earlier | bit);
+                    open |= 1L << place;
+                }
+            }
+            List<Server> candidates = new ArrayList<>(masks.keySet());
+            Collections.shuffle(candidates, ThreadLocalRandom.current());
+            while (open != 0) {
+                long left = open;
+                Comparator<Server> byKeys = Comparator.comparingInt(one -> Long.bitCount(masks.get(one) & left));
+                Server best = Collections.max(candidates, byKeys);
+                List<Server> route = inFront(best, turns);
+                for (long taken = masks.get(best) & open; taken != 0; taken &= taken - 1) {
+                    reads.get(Long.numberOfTrailingZeros(taken)).servers = route;
+                }
+                open &= ~masks.get(best);
+            }
+        }
+
+        /** The coordinator comes first. */
+        private List<Server> reachableReplicas(Command command) {
             Placement table = placement;
             byte[] key = command.key.array();
             if (table == null || key.length == 0) {
-                return turns;
+                return List.of();
             }
             List<Server> replicas = table.liveReplicas(key);
             replicas.removeIf(replica -> !permits(replica) || isSuspect(replica));
@@ -6162,11 +6235,10 @@ public final class Violet implements AutoCloseable {
                 // Explicit waits might all be spent on an unlisted member.
                 replicas.removeIf(this::isLearned);
             }
-            if (replicas.isEmpty()) {
-                return turns;
-            }
-            Server listed = isSuspect(turns.get(0)) ? replicas.get(0) : turns.get(0);
-            Server first = distances.choose(replicas, listed, command.isWrite);
+            return replicas;
+        }
+
+        private static List<Server> inFront(Server first, List<Server> turns) {
             List<Server> route = new ArrayList<>(turns.size() + 1);
             route.add(first);
             for (Server server : turns) {

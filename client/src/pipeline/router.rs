@@ -231,6 +231,16 @@ impl Router {
         replica.or_else(|| pick(listed.filter(is_near), spread))
     }
 
+    /// The healthy replicas of a key that are about as near as the nearest.
+    #[inline]
+    pub(super) fn nearest_replicas(&self, hash: u64) -> impl Iterator<Item = usize> {
+        let distance = |server: usize| self.distances.of(self.address(server));
+        let replicas = self.replicas(hash).iter().filter_map(|&member| self.member(member));
+        let healthy = replicas.filter(|&server| self.is_healthy(server));
+        let nearest = self.distances.differ().then(|| healthy.clone().map(distance).min()).flatten();
+        healthy.filter(move |&server| nearest.is_none_or(|nearest| distance(server) <= about(nearest)))
+    }
+
     #[inline]
     fn replicas(&self, hash: u64) -> &[u16] {
         match self.table.placement() {

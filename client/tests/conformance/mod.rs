@@ -25,6 +25,7 @@ mod faults;
 mod proxy;
 mod relay;
 mod rust;
+mod spread;
 mod table;
 
 use crate::ports;
@@ -263,6 +264,11 @@ fn rust_streams_reads_from_replicas() {
 }
 
 #[test]
+fn rust_reads_from_few_nodes() {
+    spread::check("rust", rust::blocking);
+}
+
+#[test]
 fn rust_pipeline() {
     check("pipeline", &[], rust::pipeline);
 }
@@ -294,16 +300,23 @@ fn command_line_encrypted() {
     check("command-line", &[ENCRYPTED], |setup| command_line::CommandLine(setup.clone()));
 }
 
+fn python_adapter(flavour: &str, setup: &Setup) -> Program {
+    Program::adapter(
+        Command::new("python3").args(["-B", "adapter.py"]).current_dir(LANGUAGES),
+        flavour,
+        setup,
+    )
+}
+
 fn check_python(flags: Flags) {
     for flavour in ["blocking", "async"] {
-        check(&format!("python-{flavour}"), flags, |setup| {
-            Program::adapter(
-                Command::new("python3").args(["-B", "adapter.py"]).current_dir(LANGUAGES),
-                flavour,
-                setup,
-            )
-        });
+        check(&format!("python-{flavour}"), flags, |setup| python_adapter(flavour, setup));
     }
+}
+
+#[test]
+fn python_reads_from_few_nodes() {
+    spread::check("python", |setup| python_adapter("blocking", setup));
 }
 
 #[test]
@@ -317,27 +330,39 @@ fn python_encrypted_needs_cryptography() {
     check_python(&[ENCRYPTED]);
 }
 
-#[test]
-#[ignore = "needs java"]
-fn java_needs_java() {
-    let (classes, mut compiler) = (folder("classes"), Command::new("javac"));
+/// Compiles the adapter into a folder, and returns the function that starts it.
+fn java_adapter(classes: PathBuf) -> impl Fn(&str, &Setup) -> Program {
+    let mut compiler = Command::new("javac");
     compiler.args([
         "-J-XX:TieredStopAtLevel=1",
         "-Xlint:all",
         "-Werror",
         "../../java/Violet.java",
         "Adapter.java",
-        "-d",
     ]);
-    assert!(compiler.arg(&classes).current_dir(LANGUAGES).status().unwrap().success());
+    assert!(compiler.arg("-d").arg(&classes).current_dir(LANGUAGES).status().unwrap().success());
+    move |flavour, setup| {
+        // The optimising compiler and a parallel collector would take most of the test's CPU time.
+        let mut java = Command::new("java");
+        java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+        Program::adapter(java.arg("-cp").arg(&classes).arg("Adapter"), flavour, setup)
+    }
+}
+
+#[test]
+#[ignore = "needs java"]
+fn java_needs_java() {
+    let open = java_adapter(folder("classes"));
     for flavour in ["blocking", "async"] {
         for flags in [&[][..], &[ENCRYPTED]] {
-            check(&format!("java-{flavour}"), flags, |setup| {
-                // The optimising compiler and a parallel collector would take most of the test's CPU time.
-                let mut java = Command::new("java");
-                java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
-                Program::adapter(java.arg("-cp").arg(&classes).arg("Adapter"), flavour, setup)
-            });
+            check(&format!("java-{flavour}"), flags, |setup| open(flavour, setup));
         }
     }
+}
+
+#[test]
+#[ignore = "needs java"]
+fn java_reads_from_few_nodes_needs_java() {
+    let open = java_adapter(folder("spread-classes"));
+    spread::check("java", |setup| open("blocking", setup));
 }

@@ -62,7 +62,7 @@ impl Engine {
         let is_tcp_attempt = transport == Transport::Datagram;
         let first = match self.slots[index].server {
             server if is_tcp_attempt && self.router.is_known(server) => server,
-            _ => self.stream_server(hash, kind),
+            _ => self.stream_server(index),
         };
         self.note_asked(first);
         let reply_bytes = match kind.is_read() {

@@ -351,6 +351,7 @@ impl Engine {
 
     fn pop_queued(&mut self) -> Option<u32> {
         self.start_runs();
+        self.route_group();
         self.links.iter_mut().flat_map(|link| &mut link.queues).find_map(|queue| queue.sequences.pop_front())
     }
 }

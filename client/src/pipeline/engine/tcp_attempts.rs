@@ -138,7 +138,7 @@ impl Engine {
     }
 
     fn try_tcp_for_long(&mut self, index: usize, bytes: usize) -> bool {
-        let Slot { kind, hash, sequence, .. } = self.slots[index];
+        let Slot { kind, sequence, .. } = self.slots[index];
         let is_large = item::VALUE_BYTES_MAX < bytes && kind.is_read();
         if bytes <= self.single_limit().unwrap_or(item::VALUE_BYTES_MAX) || (!is_large && self.has_bulk(kind))
         {
@@ -147,13 +147,18 @@ impl Engine {
         if is_large {
             self.tcp_attempts.last_large = Some(sequence);
         }
-        self.try_tcp_first(index, self.stream_server(hash, kind))
+        self.try_tcp_first(index, self.stream_server(index))
     }
 
     /// The server for an operation on a stream. A node admits few streams, so a single read prefers a replica with an
     /// open one. On a congested link, where more streams would add loss, any healthy listed node with an open stream will
-    /// do.
-    pub(super) fn stream_server(&self, hash: u64, kind: Kind) -> usize {
+    /// do. A read of a group keeps its replica.
+    pub(super) fn stream_server(&self, index: usize) -> usize {
+        let Slot { hash, kind, server, .. } = self.slots[index];
+        if self.is_read_in_group(index) && self.router.nearest_replicas(hash).any(|replica| replica == server)
+        {
+            return server;
+        }
         let open = &self.tcp_attempts.open[Lane::of(kind) as usize];
         let route = |spread| self.router.route(hash, kind, spread, 0);
         if self.single_call.is_none() || open.is_empty() {

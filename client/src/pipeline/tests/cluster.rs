@@ -44,7 +44,7 @@ pub(crate) struct Cluster {
     pub(crate) ignored_key: Option<Key>,
     pub(crate) writes_executed: usize,
     pub(crate) batches: usize,
-    /// Operations that arrived at another node than their coordinator.
+    /// Writes that arrived at another node than their coordinator, and reads that arrived at no replica.
     pub(crate) forwarded: usize,
     /// The nodes at which operations arrived.
     pub(crate) serving: BTreeSet<SocketAddr>,
@@ -161,7 +161,12 @@ impl Cluster {
         let key = operation.key().filter(|&&key| Some(key) != self.ignored_key)?;
         let partition = (xxh3_64(key.as_bytes()) >> (64 - PARTITIONS_LOG2)) as usize;
         self.serving.insert(node);
-        self.forwarded += usize::from(node != self.members[partition % self.members.len()]);
+        let mut owners = self.members.iter().cycle().skip(partition % self.members.len()).take(3);
+        let is_direct = match operation {
+            Operation::Get { .. } => owners.any(|&replica| replica == node),
+            _ => owners.next() == Some(&node),
+        };
+        self.forwarded += usize::from(!is_direct);
         if let Some(refusal) = self.refusal(node, &request) {
             return Some(refusal);
         }

@@ -72,6 +72,17 @@ final class Distances {
         return candidates.get(0);
     }
 
+    /** Those that are about as near as the nearest. */
+    List<Server> nearest(List<Server> servers) {
+        Map<SocketAddress, Long> known = far;
+        if (known.isEmpty()) {
+            return servers;
+        }
+        Function<Server, Long> rttMs = server -> known.getOrDefault(server.address, 0L);
+        long limitMs = about(servers.stream().mapToLong(rttMs::apply).min().orElse(0));
+        return servers.stream().filter(server -> rttMs.apply(server) <= limitMs).collect(Collectors.toList());
+    }
+
     /** Puts servers in the order for failover. Equally near ones keep theirs. */
     void sort(List<Server> servers) {
         Map<SocketAddress, Long> known = far;

@@ -145,7 +145,8 @@ final class Engine {
      */
     private boolean tryAtOnce(Request request, long now) throws IOException {
         sendError = null;
-        prepare(request, client.router.turns());
+        request.servers = client.router.route(request.command, client.router.turns());
+        assignId(request);
         client.router.skipForbidden(request);
         Flight flight = datagrams.frame(List.of(request), now);
         datagrams.send(flight, flight.server);
@@ -300,19 +301,39 @@ final class Engine {
             }
             hasStarted = true;
             while (!queue.isEmpty() && Protocol.BATCH_REQUESTS_MAX <= room(traffic)) {
-                List<Server> turns = client.router.turns();
-                for (int count = 0; count < Protocol.BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
-                    Request request = Ordered.first(queue);
-                    queue.remove(request);
-                    if (!isShared || !request.command.isWrite || !tryMerge(request, now)) {
-                        prepare(request, turns);
-                        register(request);
-                        chooseTransport(request, now);
-                    }
-                }
+                admitBatch(queue, now);
             }
         }
         return hasStarted;
+    }
+
+    /** Starts the first requests of a queue. The reads among them are routed together. */
+    private void admitBatch(Set<Request> queue, long now) {
+        List<Server> turns = client.router.turns();
+        List<Request> reads = new ArrayList<>();
+        for (int count = 0; count < Protocol.BATCH_REQUESTS_MAX && !queue.isEmpty(); count++) {
+            Request request = Ordered.first(queue);
+            queue.remove(request);
+            if (!request.command.isWrite) {
+                reads.add(request);
+            } else if (!isShared || !tryMerge(request, now)) {
+                request.servers = client.router.route(request.command, turns);
+                start(request, now);
+            }
+        }
+        client.router.routeReads(reads, turns);
+        for (Request read : reads) {
+            // An earlier one may have ended its call.
+            if (read.isOpen) {
+                start(read, now);
+            }
+        }
+    }
+
+    private void start(Request request, long now) {
+        assignId(request);
+        register(request);
+        chooseTransport(request, now);
     }
 
     /** Submits one write in place of this one and its key's backlog, if that is possible. */
@@ -365,9 +386,7 @@ final class Engine {
         queue.blocked.addAll(behind);
     }
 
-    /** Gives a request its route and its ID. */
-    private void prepare(Request request, List<Server> turns) {
-        request.servers = client.router.route(request.command, turns);
+    private void assignId(Request request) {
         request.id = ByteBuffer.wrap(request.isInSession() ? client.session.begin(request) : newId());
     }
 

@@ -159,10 +159,53 @@ final class Router {
 
     /** Puts the key's best reachable replica in front. */
     List<Server> route(Command command, List<Server> turns) {
+        List<Server> replicas = reachableReplicas(command);
+        if (replicas.isEmpty()) {
+            return turns;
+        }
+        Server listed = isSuspect(turns.get(0)) ? replicas.get(0) : turns.get(0);
+        return inFront(distances.choose(replicas, listed, command.isWrite), turns);
+    }
+
+    /**
+     * Routes up to 64 reads to few replicas, so that they share few batches. It repeatedly takes the replica that has
+     * most of the remaining keys. Ties are broken at random, so clients differ and all replicas serve.
+     */
+    void routeReads(List<Request> reads, List<Server> turns) {
+        if (reads.size() == 1) {
+            reads.get(0).servers = route(reads.get(0).command, turns);
+            return;
+        }
+        // By replica, a bit for each read that it can answer.
+        Map<Server, Long> masks = new IdentityHashMap<>();
+        long open = 0;
+        for (int place = 0; place < reads.size(); place++) {
+            reads.get(place).servers = turns;
+            for (Server replica : distances.nearest(reachableReplicas(reads.get(place).command))) {
+                masks.merge(replica, 1L << place, (earlier, bit) -> earlier | bit);
+                open |= 1L << place;
+            }
+        }
+        List<Server> candidates = new ArrayList<>(masks.keySet());
+        Collections.shuffle(candidates, ThreadLocalRandom.current());
+        while (open != 0) {
+            long left = open;
+            Comparator<Server> byKeys = Comparator.comparingInt(one -> Long.bitCount(masks.get(one) & left));
+            Server best = Collections.max(candidates, byKeys);
+            List<Server> route = inFront(best, turns);
+            for (long taken = masks.get(best) & open; taken != 0; taken &= taken - 1) {
+                reads.get(Long.numberOfTrailingZeros(taken)).servers = route;
+            }
+            open &= ~masks.get(best);
+        }
+    }
+
+    /** The coordinator comes first. */
+    private List<Server> reachableReplicas(Command command) {
         Placement table = placement;
         byte[] key = command.key.array();
         if (table == null || key.length == 0) {
-            return turns;
+            return List.of();
         }
         List<Server> replicas = table.liveReplicas(key);
         replicas.removeIf(replica -> !permits(replica) || isSuspect(replica));
@@ -170,11 +213,10 @@ final class Router {
             // Explicit waits might all be spent on an unlisted member.
             replicas.removeIf(this::isLearned);
         }
-        if (replicas.isEmpty()) {
-            return turns;
-        }
-        Server listed = isSuspect(turns.get(0)) ? replicas.get(0) : turns.get(0);
-        Server first = distances.choose(replicas, listed, command.isWrite);
+        return replicas;
+    }
+
+    private static List<Server> inFront(Server first, List<Server> turns) {
         List<Server> route = new ArrayList<>(turns.size() + 1);
         route.add(first);
         for (Server server : turns) {
