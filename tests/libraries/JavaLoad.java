@@ -13,9 +13,10 @@ import net.spy.memcached.AddrUtil;
 import net.spy.memcached.MemcachedClient;
 
 /**
- * Blocking calls with 10% writes, through Violet's Java library or spymemcached. bench.py describes the protocol.
+ * Blocking calls with 10% writes, or lock cycles, through Violet's Java library or spymemcached. bench.py describes
+ * the protocol.
  *
- * <pre>java JavaLoad violet|peer SERVERS VALUE_BYTES THREADS</pre>
+ * <pre>java JavaLoad violet|peer SERVERS mixed|lock VALUE_BYTES THREADS</pre>
  */
 final class JavaLoad {
     private static final int KEYS = 1_000;
@@ -46,13 +47,13 @@ final class JavaLoad {
             error.printStackTrace();
             System.exit(1);
         });
-        JavaLoad load = new JavaLoad(arguments[0].equals("violet"), arguments[1], Integer.parseInt(arguments[2]));
+        JavaLoad load = new JavaLoad(arguments[0].equals("violet"), arguments[1], Integer.parseInt(arguments[3]));
         ExecutorService pool = Executors.newCachedThreadPool();
         for (Scanner input = new Scanner(System.in); input.hasNextLine();) {
             long started = System.nanoTime();
             long end = started + (long) (1e9 * Double.parseDouble(input.nextLine()));
-            Callable<Void> caller = () -> load.callUntil(end);
-            for (Future<Void> done : pool.invokeAll(Collections.nCopies(Integer.parseInt(arguments[3]), caller))) {
+            Callable<Void> caller = () -> load.callUntil(end, arguments[2].equals("lock"));
+            for (Future<Void> done : pool.invokeAll(Collections.nCopies(Integer.parseInt(arguments[4]), caller))) {
                 done.get();
             }
             double seconds = (System.nanoTime() - started) / 1e9;
@@ -61,12 +62,14 @@ final class JavaLoad {
         System.exit(0);
     }
 
-    private Void callUntil(long end) throws InterruptedException {
+    private Void callUntil(long end, boolean isLock) throws InterruptedException {
         ThreadLocalRandom random = ThreadLocalRandom.current();
         while (System.nanoTime() - end < 0) {
             int place = random.nextInt(KEYS);
             try {
-                if (random.nextInt(10) == 0) {
+                if (isLock) {
+                    lockAndRelease("lock:" + keys[place], values[place]);
+                } else if (random.nextInt(10) == 0) {
                     set(place);
                 } else if (!Arrays.equals(get(place), values[place])) {
                     throw new AssertionError("a read returned a wrong value");
@@ -77,6 +80,15 @@ final class JavaLoad {
             }
         }
         return null;
+    }
+
+    /** Memcached's usual lock is an add and a delete, which does not check the owner. */
+    private void lockAndRelease(String key, byte[] owner) throws ExecutionException, InterruptedException {
+        if (peer == null) {
+            violet.lock(key, TTL, TTL).close();
+        } else if (!peer.add(key, (int) TTL.toSeconds(), owner).get() || !peer.delete(key).get()) {
+            throw new IllegalStateException("the lock was not free");
+        }
     }
 
     private byte[] get(int place) {

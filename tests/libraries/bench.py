@@ -12,6 +12,7 @@ import signal
 import statistics
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,7 +22,12 @@ from servers import Servers, running, start_memcached, start_redis, start_violet
 HERE = Path(__file__).resolve().parent
 CLIENT = HERE.parents[1] / "client"
 PYTHON_PEERS = ("redis==8.2.1", "hiredis==3.5.0", "django==5.2.20")
-TOOLS = {"python": ["redis-server"], "rust": ["redis-server", "cargo"], "java": ["memcached", "javac"]}
+TOOLS = {
+    "python": ["redis-server"],
+    "rust": ["redis-server", "cargo"],
+    "java": ["memcached", "javac"],
+    "tools": ["redis-server", "redis-cli"],
+}
 
 
 class Row(NamedTuple):
@@ -41,19 +47,36 @@ ROWS = {
     "python-get-many": Row("python", "get_many 4000 1", 1.0),
     "python-set-many": Row("python", "set_many 4000 1", 0.7),
     "python-asyncio": Row("python", "asyncio 4000 64", 2.5),
+    "python-lock": Row("python", "lock 100 1"),
+    "python-lock-contended": Row("python", "shared-lock 100 8"),
+    "python-fill-100": Row("python", "fill 100 1"),
+    "python-fill-50k": Row("python", "fill 50000 1"),
     "django-get-100": Row("python", "django-get 100 1"),
     "django-get-50k": Row("python", "django-get 50000 1"),
     "django-get-many": Row("python", "django-get_many 4000 1"),
+    "django-set-100": Row("python", "django-set 100 1"),
+    "django-set-50k": Row("python", "django-set 50000 1"),
+    "django-set-many": Row("python", "django-set_many 4000 1"),
+    "django-incr": Row("python", "django-incr 100 1"),
+    "django-fill": Row("python", "django-fill 4000 1"),
     "rust-pipeline": Row("rust", "pipeline", 0.8),
+    "rust-reads": Row("rust", "reads", 1.6),
+    "rust-lock": Row("rust", "lock"),
     "rust-tasks": Row("rust", "tasks", 0.85),
     # The JIT compiler competes with 32 threads for the CPU.
-    "java-4k": Row("java", "4000 32", 1.0, warm_up_seconds=12),
+    "java-4k": Row("java", "mixed 4000 32", 1.0, warm_up_seconds=12),
+    "java-lock": Row("java", "lock 32 1", warm_up_seconds=6),
     "full-link": Row("python", "get 50000 64", 0.9, turn_seconds=4.5, megabits=20, rounds=3),
     # Each node holds half of the keys.
     "six-nodes-get-100": Row("python", "get 100 1", 1.1, nodes=6),
     "six-nodes-get-50k": Row("python", "get 50000 1", 0.9, nodes=6),
     "six-nodes-get-many-4k": Row("python", "get_many 4000 1", 0.7, nodes=6),
     "six-nodes-get-many-20k": Row("python", "get_many 20000 1", 0.7, nodes=6),
+    **{
+        f"{tool}-{size}": Row("tools", f"{tool} {shape}")
+        for tool in ("export", "load", "snapshot", "restore")
+        for size, shape in (("small", "1000 100"), ("large", "60000 1000"))
+    },
 }
 
 
@@ -64,12 +87,12 @@ class Turn(NamedTuple):
     server_micros: float
 
 
-def build_python(folder: Path) -> list[str]:
+def build_python(folder: Path, program: str = "python_load.py") -> list[str]:
     python = str(folder / "venv/bin/python")
     if not (folder / "venv/bin/pip").exists():
         subprocess.run([sys.executable, "-m", "venv", folder / "venv"], check=True)
     subprocess.run([python, "-m", "pip", "install", "-q", "--disable-pip-version-check", *PYTHON_PEERS], check=True)
-    return ["env", f"PYTHONPATH={CLIENT / 'python'}", python, "-B", str(HERE / "python_load.py")]
+    return ["env", f"PYTHONPATH={CLIENT / 'python'}", python, "-B", str(HERE / program)]
 
 
 def build_rust(folder: Path) -> list[str]:
@@ -93,7 +116,11 @@ def build_java(folder: Path) -> list[str]:
     return ["java", *quiet, "-cp", f"{jar}:{classes}", "JavaLoad"]
 
 
-BUILDERS = {"python": build_python, "rust": build_rust, "java": build_java}
+def build_tools(folder: Path) -> list[str]:
+    return build_python(folder, "tools_load.py")
+
+
+BUILDERS = {"python": build_python, "rust": build_rust, "java": build_java, "tools": build_tools}
 
 
 def cpu_seconds(pids: list[int]) -> float:
@@ -116,9 +143,11 @@ def measure(row: Row, command: list[str], sides: dict[str, Servers], network: Ne
     """Returns the turns of each side."""
     with contextlib.ExitStack() as stack:
         loads, turns = {}, {side: [] for side in sides}
+        environment = os.environ | sides["violet"].environment | sides["peer"].environment
         for side, servers in sides.items():
             words = [*command, side, servers.addresses, *row.arguments.split()]
-            loads[side] = stack.enter_context(running(*words, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+            options = {"cwd": stack.enter_context(tempfile.TemporaryDirectory()), "env": environment}
+            loads[side] = stack.enter_context(running(*words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options))
             # An empty turn waits until the keys are stored.
             take_turn(loads[side], servers, 0)
         if row.megabits:

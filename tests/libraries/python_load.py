@@ -1,6 +1,7 @@
 """A load through violet.py or redis-py, or through their Django backends. bench.py describes the protocol.
 
-Usage: python_load.py violet|peer SERVERS [django-]get|get_many|set_many|asyncio VALUE_BYTES CALLERS
+Usage: python_load.py violet|peer SERVERS [django-]VERB VALUE_BYTES CALLERS
+The verbs are get, get_many, set, set_many, incr, lock, shared-lock, fill and asyncio.
 """
 
 import asyncio
@@ -9,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -30,16 +32,26 @@ class Library(NamedTuple):
     get: Callable[[str], bytes | None]
     get_many: Callable[[list[str]], list[bytes | None]]
     set_many: Callable[[dict[str, bytes]], object]
+    get_or_set: Callable[[str, Callable[[], bytes]], bytes]
+    delete: Callable[[str], object]
+    #: Only the Django backends get these two, and only the others have locks.
+    set: Callable[[str, object], object] | None = None
+    incr: Callable[[str], int] | None = None
+    lock: Callable[[str], AbstractContextManager[object]] | None = None
 
 
 def open_library(is_violet: bool, servers: str, is_django: bool) -> Library:
     if is_django:
-        cache = VioletCache(servers.split(","), {}) if is_violet else RedisCache(f"redis://{servers}", {})
-        return Library(cache.get, lambda keys: [*cache.get_many(keys).values()], partial(cache.set_many, timeout=TTL))
+        options = {"TIMEOUT": TTL}
+        cache = VioletCache(servers.split(","), options) if is_violet else RedisCache(f"redis://{servers}", options)
+        calls = cache.set_many, cache.get_or_set, cache.delete, cache.set, cache.incr
+        return Library(cache.get, lambda keys: [*cache.get_many(keys).values()], *calls)
     if is_violet:
         client = violet.Client(servers)
-        return Library(client.get, client.get_many, partial(client.set_many, ttl=TTL))
+        calls = partial(client.set_many, ttl=TTL), partial(client.get_or_set, ttl=TTL), client.remove
+        return Library(client.get, client.get_many, *calls, lock=partial(client.lock, ttl=TTL))
     peer = redis.Redis.from_url(f"redis://{servers}")
+    lock = partial(peer.lock, timeout=TTL)
 
     def set_many(values: dict[str, bytes]) -> None:
         # MSET takes no TTL.
@@ -48,27 +60,59 @@ def open_library(is_violet: bool, servers: str, is_django: bool) -> Library:
             pipeline.set(key, value, ex=TTL)
         pipeline.execute()
 
-    return Library(peer.get, peer.mget, set_many)
+    def get_or_set(key: str, compute: Callable[[], bytes]) -> bytes:
+        """The usual recipe for one recomputer."""
+        if (value := peer.get(key)) is None:
+            with lock(f"lock:{key}"):
+                if (value := peer.get(key)) is None:
+                    peer.set(key, value := compute(), ex=TTL)
+        return value
+
+    return Library(peer.get, peer.mget, set_many, get_or_set, peer.delete, lock=lock)
+
+
+def choose_call(library: Library, verb: str, items: dict[str, bytes]) -> Callable[[str, bytes], object]:
+    """The checked call of a verb, for one key and its value."""
+    keys, values = list(items), list(items.values())
+
+    def get(key: str, value: bytes) -> None:
+        assert library.get(key) == value
+
+    def get_many(*_: object) -> None:
+        assert library.get_many(keys) == values
+
+    def fill(key: str, value: bytes) -> None:
+        assert library.delete(key)
+        assert library.get_or_set(key, lambda: value) == value
+
+    def lock(key: str, _: bytes) -> None:
+        with library.lock(f"lock:{key}" if verb == "lock" else "lock"):
+            pass
+
+    return {
+        "get": get,
+        "get_many": get_many,
+        "set": library.set,
+        "set_many": lambda *_: library.set_many(items),
+        "incr": lambda key, _: library.incr(key),
+        "lock": lock,
+        "shared-lock": lock,
+        "fill": fill,
+    }[verb]
 
 
 def call_until(
     library: Library, verb: str, items: dict[str, bytes], ramp_end: float, end: float, first: int
 ) -> Counter[str]:
-    keys, values, calls, failed, steady = list(items), list(items.values()), 0, 0, 0
+    call, entries, calls, failed, steady = choose_call(library, verb, items), list(items.items()), 0, 0, 0
     while time.monotonic() < end:
         calls += 1
         try:
-            if verb == "get":
-                place = (first + calls) % KEYS
-                assert library.get(keys[place]) == values[place]
-            elif verb == "get_many":
-                assert library.get_many(keys) == values
-            else:
-                library.set_many(items)
+            call(*entries[(first + calls) % KEYS])
             steady += ramp_end <= time.monotonic() < end
         except ERRORS:
             failed += 1
-    per_call = 1 if verb == "get" else KEYS
+    per_call = KEYS if verb.endswith("_many") else 1
     return Counter(succeeded=(calls - failed) * per_call, failed=failed, steady=steady * per_call)
 
 
@@ -94,7 +138,7 @@ async def serve(is_violet: bool, servers: str, style: str, value_bytes: int, cal
     # Concurrent writers get more keys, so that they rarely meet on one.
     numbers = range(10 * KEYS if verb == "asyncio" else KEYS)
     items = {f"shop:catalogue:page:{number:024}": b"%*d" % (value_bytes, number) for number in numbers}
-    library.set_many(items)
+    library.set_many(dict.fromkeys(items, 0) if verb == "incr" else items)
     if verb == "asyncio":
         client = violet.AsyncClient(servers) if is_violet else redis.asyncio.Redis.from_url(f"redis://{servers}")
     with ThreadPoolExecutor(callers) as pool:

@@ -1,6 +1,6 @@
 //! The application load through Violet's Rust library or the `redis` crate. `bench.py` describes the protocol.
 //!
-//! Usage: `rust-load violet|peer SERVERS pipeline|tasks`
+//! Usage: `rust-load violet|peer SERVERS pipeline|reads|tasks|lock`
 
 use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
@@ -11,11 +11,12 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use violet_client::pipeline::Options;
-use violet_client::{AsyncClient, Command, Entry, Output, Pipeline};
+use violet_client::{AsyncClient, Client, Command, Entry, Output, Pipeline};
 
 const ITEMS: usize = 40_000;
 const SCRIPT_OPERATIONS: usize = 1 << 18;
 const IN_FLIGHT: usize = 256;
+const LOCKS: usize = 100;
 const TTL: Duration = Duration::from_secs(3_600);
 
 static FILLER: [u8; 4_096] = [b'v'; 4_096];
@@ -45,16 +46,19 @@ impl Operation {
 enum Until {
     Loaded,
     Time(Instant),
+    /// The same, but the turn skips the writes.
+    TimeOfReads(Instant),
 }
 
 impl Iterator for Until {
     type Item = Operation;
 
     fn next(&mut self) -> Option<Operation> {
-        let next = NEXT.fetch_add(1, Relaxed);
+        let next = || NEXT.fetch_add(1, Relaxed);
         match *self {
-            Self::Loaded => SCRIPT[..ITEMS].get(next).copied(),
-            Self::Time(end) => (Instant::now() < end).then(|| SCRIPT[ITEMS + next % SCRIPT_OPERATIONS]),
+            Self::Loaded => SCRIPT[..ITEMS].get(next()).copied(),
+            Self::Time(end) => (Instant::now() < end).then(|| SCRIPT[ITEMS + next() % SCRIPT_OPERATIONS]),
+            Self::TimeOfReads(end) => Self::Time(end).find(|operation| matches!(operation, Operation::Get(..))),
         }
     }
 }
@@ -154,12 +158,16 @@ async fn in_tasks<F: Future<Output = ()> + Send + 'static>(task: impl Fn() -> F)
     (0..IN_FLIGHT).map(|_| task()).collect::<tokio::task::JoinSet<_>>().join_all().await;
 }
 
-fn serve(mut run: impl FnMut(Until)) -> Result<(), Box<dyn Error>> {
+fn serve(until: fn(Instant) -> Until, mut run: impl FnMut(Until)) -> Result<(), Box<dyn Error>> {
     run(Until::Loaded);
     assert_eq!(SUCCEEDED.swap(0, Relaxed), ITEMS as u64, "some items were not stored");
+    take_turns(|end| run(until(end)))
+}
+
+fn take_turns(mut run_until: impl FnMut(Instant)) -> Result<(), Box<dyn Error>> {
     for line in std::io::stdin().lines() {
         let started = Instant::now();
-        run(Until::Time(started + Duration::try_from_secs_f64(line?.parse()?)?));
+        run_until(started + Duration::try_from_secs_f64(line?.parse()?)?);
         println!(
             "{} {} {}",
             SUCCEEDED.swap(0, Relaxed),
@@ -170,30 +178,59 @@ fn serve(mut run: impl FnMut(Until)) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// The lock of Redis's manual: only its owner may delete it.
+fn redis_lock(connection: &mut redis::Connection, key: &[u8]) -> Result<(), Box<dyn Error>> {
+    const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1])";
+    let owner = format!("{:032x}", NEXT.load(Relaxed));
+    let taken = redis::cmd("SET").arg(key).arg(&owner).arg("NX").arg("EX").arg(TTL.as_secs()).query(connection)?;
+    let released = redis::cmd("EVAL").arg(RELEASE).arg(1).arg(key).arg(&owner).query(connection)?;
+    assert_eq!((taken, released), (true, 1), "the lock was not free");
+    Ok(())
+}
+
+/// Takes and releases one free lock after the other.
+fn serve_locks(mut cycle: impl FnMut(&[u8]) -> Result<(), Box<dyn Error>>) -> Result<(), Box<dyn Error>> {
+    take_turns(|end| {
+        while Instant::now() < end {
+            let key = format!("lock:{:035}", NEXT.fetch_add(1, Relaxed) % LOCKS);
+            if cycle(key.as_bytes()).is_ok() { &SUCCEEDED } else { &FAILED }.fetch_add(1, Relaxed);
+        }
+    })
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
-    const USAGE: &str = "usage: rust-load violet|peer SERVERS pipeline|tasks";
+    const USAGE: &str = "usage: rust-load violet|peer SERVERS pipeline|reads|tasks|lock";
     let [_, side, servers, style] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err(USAGE.into());
     };
     let servers: Vec<SocketAddr> = servers.split(',').map(str::parse).collect::<Result<_, _>>()?;
     let redis = redis::Client::open(format!("redis://{}", servers[0]))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let until = if style == "reads" { Until::TimeOfReads } else { Until::Time };
     match (side.as_str(), style.as_str()) {
-        ("violet", "pipeline") => {
+        ("violet", "pipeline" | "reads") => {
             let mut pipeline = Pipeline::new(&servers, Options::default())?;
-            serve(|until| violet_pipeline(&mut pipeline, until))
+            serve(until, |until| violet_pipeline(&mut pipeline, until))
         }
-        ("peer", "pipeline") => {
+        ("peer", "pipeline" | "reads") => {
             let mut connection = redis.get_connection()?;
-            serve(|until| redis_pipeline(&mut connection, until))
+            serve(until, |until| redis_pipeline(&mut connection, until))
         }
         ("violet", "tasks") => {
             let client = AsyncClient::new(&servers, Options::default())?;
-            serve(|until| runtime.block_on(in_tasks(|| violet_task(client.clone(), until))))
+            serve(until, |until| runtime.block_on(in_tasks(|| violet_task(client.clone(), until))))
         }
         ("peer", "tasks") => {
             let connection = runtime.block_on(redis.get_multiplexed_async_connection())?;
-            serve(|until| runtime.block_on(in_tasks(|| redis_task(connection.clone(), until))))
+            serve(until, |until| runtime.block_on(in_tasks(|| redis_task(connection.clone(), until))))
+        }
+        ("violet", "lock") => {
+            let mut client = Client::new(servers)?;
+            serve_locks(|key| Ok(client.lock(key, TTL, TTL)?.release()?))
+        }
+        ("peer", "lock") => {
+            let mut connection = redis.get_connection()?;
+            serve_locks(|key| redis_lock(&mut connection, key))
         }
         _ => Err(USAGE.into()),
     }

@@ -1,6 +1,7 @@
 """Starts the servers of the library benchmark. Each function returns once its servers are ready."""
 
 import contextlib
+import os
 import socket
 import subprocess
 import tempfile
@@ -18,6 +19,8 @@ QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 class Servers(NamedTuple):
     addresses: str
     pids: list[int]
+    #: What the command-line tools need.
+    environment: dict[str, str]
 
 
 @contextlib.contextmanager
@@ -50,7 +53,8 @@ def start_violet(stack: contextlib.ExitStack, binary: Path, nodes: int) -> Serve
     if not any("Ctrl-C stops it" in line for line in cluster.stdout):
         raise ChildProcessError("the nodes did not start")
     pids = [int(pid) for pid in (folder / "pids.txt").read_text().split()]
-    return Servers(",".join(f"{SERVER_HOST}:{4410 + node}" for node in range(nodes)), pids)
+    tools = {"VIOLET_SERVERS": str(folder / "servers.txt"), "PATH": f"{binary.parent}:{os.environ['PATH']}"}
+    return Servers(",".join(f"{SERVER_HOST}:{4410 + node}" for node in range(nodes)), pids, tools)
 
 
 def start_redis(stack: contextlib.ExitStack) -> Servers:
@@ -61,10 +65,10 @@ def start_redis(stack: contextlib.ExitStack) -> Servers:
         role = [] if port == 6379 else ["--replicaof", SERVER_HOST, "6379"]
         pids.append(stack.enter_context(running("redis-server", *flags, *role, "--save", "", cwd=folder, **QUIET)).pid)
         await_reply(port, b"INFO replication\r\nQUIT\r\n", b"master_link_status:up" if role else b"role:master")
-    return Servers(f"{SERVER_HOST}:6379", pids)
+    return Servers(f"{SERVER_HOST}:6379", pids, {"REDIS_URL": f"redis://{SERVER_HOST}:6379"})
 
 
 def start_memcached(stack: contextlib.ExitStack) -> Servers:
     process = stack.enter_context(running("memcached", "-u", "root", "-l", SERVER_HOST, "-m", "160", **QUIET))
     await_reply(11211, b"version\r\n", b"VERSION")
-    return Servers(f"{SERVER_HOST}:11211", [process.pid])
+    return Servers(f"{SERVER_HOST}:11211", [process.pid], {})
