@@ -197,6 +197,12 @@ impl<'a> Prepared<'a> {
         self.kind.is_item() && (!self.fits_datagram() || datagram_bytes.is_some_and(exceeds))
     }
 
+    /// Whether its verb and key are all of its arguments.
+    #[inline]
+    pub(crate) fn has_only_key(&self) -> bool {
+        item::Command { name: &[], ..self.arguments } == command_for(self.arguments.verb, &[])
+    }
+
     /// Whether nodes accept it as a datagram, if need be in IP fragments.
     pub(crate) fn fits_datagram(&self) -> bool {
         self.arguments.value.bytes.len() <= item::VALUE_BYTES_MAX

@@ -2,6 +2,8 @@
 //!
 //! A command takes the first of its servers that has a working stream. If one is slow to open or stops answering, the next is
 //! tried as well, and the first reply counts. A server without a stream is remembered, so that later commands do not wait for it.
+//!
+//! A [`ShortRead`] has none of that state, and returns to the caller if its stream fails.
 
 mod connection;
 mod dispatch;
@@ -18,15 +20,15 @@ use std::time::Duration;
 
 use super::{Options, Output, Ticket};
 use crate::cookies::Keys;
-use crate::prepared::Owned;
+use crate::prepared::{Owned, Prepared};
 use crate::results::Error;
 use crate::wire::cluster::ClusterTag;
 use crate::wire::stream::TOO_LATE;
 use crate::wire::{Format, MessageId, Status};
-use connection::{CLOSED, Connection, Fault};
+use connection::{Awaited, CLOSED, Connection, Fault};
 use draining::StreamId;
 pub(super) use timeouts::Timeouts;
-use transfer::Transfer;
+use transfer::{SLOW_START_WITHIN, Transfer};
 
 /// The time to connect and shake hands. It covers one lost SYN.
 const OPEN_MAX: Duration = Duration::from_secs(3);
@@ -60,6 +62,17 @@ pub(super) struct Job {
     pub(super) expires_at: Duration,
     /// Whether datagrams could carry the command too, in which case it waits for a stream only briefly.
     pub(super) is_tcp_attempt: bool,
+    /// The expected length of the reply.
+    pub(super) reply_bytes: usize,
+}
+
+/// A read for one attempt on an open stream. It ends with a [`Notice::ShortRead`].
+#[derive(Debug)]
+pub(super) struct ShortRead<'a> {
+    pub(super) ticket: Ticket,
+    pub(super) sequence: u32,
+    pub(super) id: MessageId,
+    pub(super) command: Prepared<'a>,
     /// The expected length of the reply.
     pub(super) reply_bytes: usize,
 }
@@ -101,6 +114,8 @@ pub(super) struct Streams<S> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Notice {
+    /// The short read with this sequence number has ended, with its result or without one.
+    ShortRead(u32, Option<Output>),
     /// The TCP attempt of the read with this sequence number has no responsive stream. The job keeps running.
     Silent(u32),
     /// This server belongs to another cluster.
@@ -161,6 +176,23 @@ impl<S: StreamSocket> Streams<S> {
         self.failures.retain(|_, failure| now < failure.at + FAILURE_MEMORY);
         job.servers.sort_by_key(|server| self.failures.contains_key(server));
         self.transfers.insert(job.ticket, Transfer::new(now, job));
+    }
+
+    /// Returns whether the server's stream has taken the read. It leaves with the next [run](Self::run).
+    #[inline]
+    pub(super) fn send_short_read(
+        &mut self,
+        now: Duration,
+        server: SocketAddr,
+        read: &ShortRead<'_>,
+    ) -> bool {
+        let connection = self.connections.get_mut(&StreamId::current(server));
+        let Some(connection) = connection.filter(|it| it.is_open() && it.has_room()) else { return false };
+        let request = Awaited::of_short_read(read);
+        read.command.with_item(self.format, |command| {
+            connection.push(now, request, now + SLOW_START_WITHIN, command)
+        });
+        true
     }
 
     pub(super) fn withdraw(&mut self, ticket: Ticket) {
@@ -331,7 +363,13 @@ impl<S: StreamSocket> Streams<S> {
         let is_overdue = !connection.is_open() && self.clock.has_reached(connection.opened_at + OPEN_MAX);
         let (progress_at, ended_before) = (connection.progress_at, ended.len());
         let (opened_at, mut has_drifted) = (connection.opened_at, false);
-        let outcome = connection.advance(now, |ticket, reply, cause| {
+        let outcome = connection.advance(now, |request, reply, cause| {
+            if let Some((sequence, kind)) = request.short_read {
+                let output =
+                    kind.item_output(stream.server, reply.err().unwrap_or(Status::Success), reply.ok());
+                return self.notices.push(Notice::ShortRead(sequence, output.ok()));
+            }
+            let ticket = request.ticket;
             let Some(transfer) = self.transfers.get_mut(&ticket) else { return };
             if matches!(reply, Err(TOO_LATE)) && transfer.suspects_drift(now, opened_at) {
                 // Start deadlines count from the greeting, so only a new stream corrects them.
@@ -370,7 +408,8 @@ impl<S: StreamSocket> Streams<S> {
     }
 
     fn close(&mut self, stream: StreamId, fault: Fault, timeouts: Timeouts) {
-        let (now, Some(connection)) = (self.clock.now, self.connections.remove(&stream)) else { return };
+        let (now, Some(mut connection)) = (self.clock.now, self.connections.remove(&stream)) else { return };
+        connection.give_up_short_reads(&mut self.notices);
         let server = stream.server;
         if fault == Fault::Foreign {
             self.notices.push(Notice::Foreign(server));

@@ -1,7 +1,7 @@
 //! Sends the reads of a multi-key call or a pipeline to few replicas, so that they share few batches.
 //!
 //! New reads wait here without a server until a batch is full or the engine transmits. The engine then repeatedly takes
-//! the replica that has most of the remaining keys. Ties are broken at random, so clients differ and all replicas serve.
+//! the replica that has most of the remaining keys. Each client breaks ties in its own random order, so all replicas serve.
 
 use std::mem::take;
 
@@ -15,7 +15,7 @@ pub(super) struct Cover {
     reads: Vec<u32>,
     /// By server, a bit for each of those reads that it can answer.
     masks: Vec<u64>,
-    /// The servers with a mask, in random order.
+    /// The servers with a mask, in this client's order.
     candidates: Vec<usize>,
 }
 
@@ -29,8 +29,10 @@ impl Engine {
         kind.is_read() && kind.is_item() && self.single_call.is_none() && self.router.is_routing()
     }
 
+    /// Adds a read, which has only its key so far.
     #[inline]
-    pub(super) fn join_group(&mut self, index: usize) {
+    pub(super) fn join_group(&mut self, index: usize, key: &[u8]) {
+        self.slots[index].datagram.extend_from_slice(key);
         self.cover.reads.push(self.slots[index].sequence);
         if self.cover.reads.len() == REQUESTS_MAX {
             self.route_group();
@@ -38,7 +40,7 @@ impl Engine {
     }
 
     /// Gives each waiting read its server, and queues it.
-    pub(super) fn route_group(&mut self) {
+    pub(in crate::pipeline) fn route_group(&mut self) {
         if self.cover.reads.is_empty() {
             return;
         }
@@ -53,12 +55,19 @@ impl Engine {
                 cover.candidates.iter().copied().max_by_key(gain).expect("an open read has a replica");
             let mut taken = cover.masks[server] & open;
             open &= !taken;
+            let is_streamed = self.streams_reads(server, taken.count_ones() as usize);
+            self.has_burst |= is_streamed;
             while taken != 0 {
                 let sequence = cover.reads[taken.trailing_zeros() as usize];
                 let index = self.window.slot(sequence).expect("only pending reads are open");
                 self.slots[index].server = server;
-                if !self.starts_on_stream(index) {
-                    self.push_to_queue(index);
+                if is_streamed && !self.tcp_attempts.is_long(self.slots[index].hash) {
+                    self.streamed_reads.queue.push(sequence);
+                } else {
+                    self.encode_read(index);
+                    if !self.starts_on_stream(index) {
+                        self.push_to_queue(index);
+                    }
                 }
                 taken &= taken - 1;
             }
@@ -82,11 +91,11 @@ impl Engine {
                 open |= 1 << position;
             }
             if open >> position == 0 {
+                self.encode_read(index);
                 self.enqueue(index);
             }
         }
-        let salt = scramble(self.read_salt ^ u64::from(cover.reads[0]));
-        cover.candidates.sort_unstable_by_key(|&server| scramble(salt ^ server as u64));
+        cover.candidates.sort_unstable_by_key(|&server| scramble(self.read_salt ^ server as u64));
         open
     }
 

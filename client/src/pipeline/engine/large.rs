@@ -181,7 +181,7 @@ impl Engine {
     }
 }
 
-fn value_bytes(output: &Output) -> usize {
+pub(super) fn value_bytes(output: &Output) -> usize {
     match output {
         Output::Value(stored) => stored.bytes.len(),
         Output::Item(item) => item.value.len(),

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::path::WIDE_ATTEMPTS;
-use super::{Batching, Engine, Kind, Lane, Slot, Transport};
+use super::{Batching, Engine, Lane, Slot, Transport};
 use crate::pipeline::streams::End;
 use crate::pipeline::types::DEFAULT_IN_FLIGHT_BYTES;
 use crate::pipeline::{NETWORK_DATAGRAM_BYTES, Options, Ticket};
@@ -19,13 +19,13 @@ use crate::prepared::{Owned, Prepared};
 use crate::wire::item;
 
 /// Without loss, pieces are faster for values of up to this length.
-const PIECES_BYTES_MAX: usize = 4 << 10;
+pub(super) const PIECES_BYTES_MAX: usize = 4 << 10;
 /// How long a loss makes streams the better choice for anything above one datagram.
 const LOSSY_FOR: Duration = Duration::from_secs(30);
 /// The time between attempts to open a stream ahead of need. A node at its stream limit closes idle streams to make room.
-const OPEN_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const OPEN_INTERVAL: Duration = Duration::from_secs(2);
 /// From this RTT on, a full window means that the path has room for more. Below it, the node is the limit.
-const DISTANT_RTT: Duration = Duration::from_millis(10);
+pub(super) const DISTANT_RTT: Duration = Duration::from_millis(10);
 /// How many replicas a single call checks for an open stream.
 const REPLICA_CHOICES: usize = 3;
 /// The number of entries in the cache of value lengths.
@@ -86,6 +86,12 @@ impl TcpAttempts {
         self.last_length = bytes;
     }
 
+    /// Whether a key's value is known to be too long for pieces.
+    #[inline]
+    pub(super) fn is_long(&self, hash: u64) -> bool {
+        Some(PIECES_BYTES_MAX) < self.length_of(hash)
+    }
+
     #[inline]
     pub(super) fn length_of(&self, hash: u64) -> Option<usize> {
         let &(check, bytes) = self.lengths.get(hash as usize % LENGTHS_MAX)?;
@@ -115,7 +121,8 @@ impl Engine {
 
     #[inline]
     pub(in crate::pipeline) fn has_stream_work(&self) -> bool {
-        (!self.stream_queue.is_empty() || !self.tcp_attempts.wanted.is_empty()) && !self.is_on_hold()
+        let has_jobs = !self.stream_queue.is_empty() || !self.tcp_attempts.wanted.is_empty();
+        (has_jobs && !self.is_on_hold()) || !self.streamed_reads.queue.is_empty()
     }
 
     /// Tries TCP for a new operation if its value is expected to be long. Returns whether it did.
@@ -140,7 +147,8 @@ impl Engine {
     fn try_tcp_for_long(&mut self, index: usize, bytes: usize) -> bool {
         let Slot { kind, sequence, .. } = self.slots[index];
         let is_large = item::VALUE_BYTES_MAX < bytes && kind.is_read();
-        if bytes <= self.single_limit().unwrap_or(item::VALUE_BYTES_MAX) || (!is_large && self.has_bulk(kind))
+        if bytes <= self.single_limit().unwrap_or(item::VALUE_BYTES_MAX)
+            || (!is_large && self.has_bulk(Lane::of(kind)))
         {
             return false;
         }
@@ -176,9 +184,9 @@ impl Engine {
         replica.or_else(any).unwrap_or_else(|| route(0))
     }
 
-    fn has_bulk(&self, kind: Kind) -> bool {
-        0 < self.tcp_attempts.bulk[Lane::of(kind) as usize]
-            || (kind.is_read()
+    pub(super) fn has_bulk(&self, lane: Lane) -> bool {
+        0 < self.tcp_attempts.bulk[lane as usize]
+            || (lane == Lane::Reads
                 && self.tcp_attempts.last_large.is_some_and(|sequence| self.window.slot(sequence).is_some()))
     }
 
@@ -194,7 +202,7 @@ impl Engine {
                 let is_long =
                     PIECES_BYTES_MAX < if kind.is_read() { self.reply_bytes } else { datagram.len() };
                 if !(is_distant || (is_long && self.tcp_attempts.is_lossy()))
-                    || self.has_bulk(kind)
+                    || self.has_bulk(lane)
                     || !self.try_tcp_first(index, server)
                 {
                     return;
@@ -211,19 +219,27 @@ impl Engine {
         if !may_move || !self.may_try_tcp(index) || !self.router.is_healthy(server) {
             return false;
         }
-        let (lane, address, now) =
-            (Lane::of(self.slots[index].kind), self.router.address(server), self.tcp_attempts.now);
-        if self.tcp_attempts.is_lossy() || self.tcp_attempts.open[lane as usize].contains(&address) {
+        let lane = Lane::of(self.slots[index].kind);
+        if self.tcp_attempts.is_lossy() || self.has_stream(lane, server) {
             self.slots[index].server = server;
             self.begin_tcp_attempt(index, TcpAttempt::First);
             return true;
         }
+        self.ask_for_stream(lane, server);
+        false
+    }
+
+    pub(super) fn has_stream(&self, lane: Lane, server: usize) -> bool {
+        self.tcp_attempts.open[lane as usize].contains(&self.router.address(server))
+    }
+
+    pub(super) fn ask_for_stream(&mut self, lane: Lane, server: usize) {
+        let now = self.tcp_attempts.now;
         let queue = &mut self.link(server).queues[lane as usize];
         if queue.opens_at <= now {
             queue.opens_at = now + OPEN_INTERVAL;
-            self.tcp_attempts.wanted.push((lane, address));
+            self.tcp_attempts.wanted.push((lane, self.router.address(server)));
         }
-        false
     }
 
     fn may_try_tcp(&self, index: usize) -> bool {

@@ -6,9 +6,10 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Job, StreamSocket};
+use super::{Job, Notice, ShortRead, StreamSocket};
 use crate::cookies::Keys;
 use crate::pipeline::Ticket;
+use crate::prepared::Kind;
 use crate::random;
 use crate::wire::access::Refusal;
 use crate::wire::cipher::TAG_BYTES;
@@ -114,11 +115,29 @@ enum Phase {
 pub(super) struct Awaited {
     pub(super) ticket: Ticket,
     pub(super) is_tcp_attempt: bool,
+    /// The sequence number and kind of a [`ShortRead`] that has not been given up.
+    pub(super) short_read: Option<(u32, Kind)>,
     is_write: bool,
     /// Its position in the stream.
     span: Range<u64>,
     id: MessageId,
+    /// Its length, and the expected length of its reply.
     bytes: usize,
+}
+
+impl Awaited {
+    pub(super) fn of_job(&Job { ticket, id, is_tcp_attempt, reply_bytes, ref command, .. }: &Job) -> Self {
+        let is_write = !command.kind().is_read();
+        Self { ticket, is_tcp_attempt, short_read: None, is_write, span: 0..0, id, bytes: reply_bytes }
+    }
+
+    #[inline]
+    pub(super) fn of_short_read(
+        &ShortRead { ticket, sequence, id, command, reply_bytes }: &ShortRead<'_>,
+    ) -> Self {
+        let short_read = Some((sequence, command.kind));
+        Self { ticket, is_tcp_attempt: true, short_read, is_write: false, span: 0..0, id, bytes: reply_bytes }
+    }
 }
 
 impl<S: StreamSocket> Connection<S> {
@@ -182,9 +201,20 @@ impl<S: StreamSocket> Connection<S> {
     }
 
     /// Queues a request that the node must start by the given time. The stream must be open and have room.
-    pub(super) fn push(&mut self, now: Duration, job: &Job, start_by: Duration, command: &Command<'_>) {
-        let (start, &Job { ticket, id, is_tcp_attempt, .. }) = (self.output.len(), job);
-        stream::encode_request(id, start_by.saturating_sub(self.greeted_at), command, &mut self.output);
+    pub(super) fn push(
+        &mut self,
+        now: Duration,
+        awaited: Awaited,
+        start_by: Duration,
+        command: &Command<'_>,
+    ) {
+        let start = self.output.len();
+        stream::encode_request(
+            awaited.id,
+            start_by.saturating_sub(self.greeted_at),
+            command,
+            &mut self.output,
+        );
         let request = &mut self.output[start..];
         if let Some(signer) = &mut self.signer {
             signer.sign(request);
@@ -196,21 +226,24 @@ impl<S: StreamSocket> Connection<S> {
             self.is_reused |= self.progress_at < now;
             self.progress_at = now;
         }
-        let bytes = request.len() + job.reply_bytes;
+        let bytes = request.len() + awaited.bytes;
         self.awaited_bytes += bytes;
         self.was_used = true;
         let span = self.output_at + start as u64..self.output_at + self.output.len() as u64;
-        self.awaited.push_back(Awaited {
-            ticket,
-            is_tcp_attempt,
-            is_write: !job.command.kind().is_read(),
-            span,
-            id,
-            bytes,
-        });
+        self.awaited.push_back(Awaited { span, bytes, ..awaited });
         if OUTPUT_BYTES_MAX <= self.output.len() {
             self.send();
         }
+    }
+
+    pub(super) fn has_short_reads(&self) -> bool {
+        self.awaited.iter().rev().any(|request| request.short_read.is_some())
+    }
+
+    /// Ends the unanswered short reads without a result. Their replies will be ignored.
+    pub(super) fn give_up_short_reads(&mut self, notices: &mut Vec<Notice>) {
+        let reads = self.awaited.iter_mut().filter_map(|request| request.short_read.take());
+        notices.extend(reads.map(|(sequence, _)| Notice::ShortRead(sequence, None)));
     }
 
     /// Discards the unsent output from the first write on that is not live, and returns those requests. Frames and signatures
@@ -263,7 +296,7 @@ impl<S: StreamSocket> Connection<S> {
     pub(super) fn advance(
         &mut self,
         now: Duration,
-        mut on_reply: impl FnMut(Ticket, Result<Reply<'_>, Status>, &[u8]),
+        mut on_reply: impl FnMut(&Awaited, Result<Reply<'_>, Status>, &[u8]),
     ) -> Result<(), Fault> {
         if self.encryption.is_some() && self.process != std::process::id() {
             return Err(Fault::Io(ErrorKind::ConnectionAborted));
@@ -342,7 +375,7 @@ impl<S: StreamSocket> Connection<S> {
         &mut self,
         now: Duration,
         input: &mut [u8],
-        on_reply: &mut impl FnMut(Ticket, Result<Reply<'_>, Status>, &[u8]),
+        on_reply: &mut impl FnMut(&Awaited, Result<Reply<'_>, Status>, &[u8]),
     ) -> Result<Option<usize>, Fault> {
         const MALFORMED: Fault = Fault::Io(ErrorKind::InvalidData);
         if let Phase::AwaitingGreeting(keys) = &mut self.phase {
@@ -369,7 +402,7 @@ impl<S: StreamSocket> Connection<S> {
             (Some(request), reply) => {
                 self.awaited_bytes -= request.bytes;
                 self.is_reused = true;
-                on_reply(request.ticket, reply, stream::decode_item_refusal(body));
+                on_reply(&request, reply, stream::decode_item_refusal(body));
             }
             (None, Err(status)) => return Err(Fault::Refused(status)),
             (None, Ok(_)) if self.is_open() => return Err(MALFORMED),

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::connection::{CLOSED, Connection, Fault};
+use super::connection::{Awaited, CLOSED, Connection, Fault};
 use super::{Connect, End, Failure, Notice, StreamId, StreamSocket, Streams, Timeouts, Transfer};
 use crate::results::{Error, ItemError};
 use crate::wire::Status;
@@ -164,9 +164,9 @@ impl<S: StreamSocket> Streams<S> {
         if connection.has_room() {
             let start_by = transfer.on_send(now, stream);
             let job = &transfer.job;
-            job.command
-                .prepared()
-                .with_item(self.format, |command| connection.push(now, job, start_by, command));
+            job.command.prepared().with_item(self.format, |command| {
+                connection.push(now, Awaited::of_job(job), start_by, command)
+            });
             let silence = if transfer.reports_silence {
                 timeouts.tcp_attempt.min(timeouts.stall)
             } else {

@@ -50,6 +50,11 @@ impl<S: StreamSocket> Streams<S> {
             self.silent_since = self.silent_since.max(Some(connection.progress_at));
         }
         connection.is_draining |= is_silent || connection.opened_at + AGE_MAX <= self.clock.now;
+        if connection.has_short_reads()
+            && (connection.is_draining || self.clock.has_reached(connection.progress_at + timeouts.step))
+        {
+            connection.give_up_short_reads(&mut self.notices);
+        }
         if connection.is_draining && stream.replaced.is_none() {
             self.make_way(stream);
         }

@@ -14,7 +14,7 @@ use crate::wire::stream::{START_WITHIN, TOO_LATE};
 
 /// The time within which a node must start a read, or the last attempt of a write on a slow path. It allows for 1 MiB at
 /// 140 kbit/s.
-const SLOW_START_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const SLOW_START_WITHIN: Duration = Duration::from_secs(60);
 /// After this many attempts, progress on the streams no longer extends a read's time limit.
 const READ_ATTEMPTS_MAX: u32 = 16;
 /// A persistent read waits for this many retry schedules while nodes turn it away.
