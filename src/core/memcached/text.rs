@@ -94,6 +94,20 @@ pub(super) fn names_of_gets(state: State, input: &[u8]) -> impl Iterator<Item = 
     })
 }
 
+/// The names in the consecutive `set` commands at the start of the input, each with the offset of its end. It validates nothing.
+pub(super) fn names_of_sets(input: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
+    let mut start = 0;
+    std::iter::from_fn(move || {
+        let rest = input.get(start..)?.strip_prefix(b"set ")?;
+        let line = &rest[..memchr(b'\n', rest)?];
+        let (name, numbers) = line.split_at(memchr(b' ', line)?);
+        let data_bytes = length(numbers.trim_ascii().split(|byte| *byte == b' ').nth(2)?)?;
+        let end = start + b"set ".len() + name.len();
+        start = end + numbers.len() + b"\n".len() + data_bytes + b"\r\n".len();
+        Some((name, end))
+    })
+}
+
 /// A client's flags, as the version of a value.
 pub(super) fn flags(word: &[u8]) -> Option<i32> {
     Some(u32::try_from(unsigned(word)?).ok()? as i32)
@@ -386,4 +400,15 @@ pub(super) fn format(
         _ => return push_error(*status, out),
     };
     push_line(&[line.as_bytes()], out);
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_names_of_sets_are_found_behind_their_data() {
+        let input = b"set a 0 1 7\r\nset x 0\r\nset bc 0 0 0 noreply\r\n\r\nset d 0 0 99\r\nv";
+        let names = Vec::from_iter(super::names_of_sets(input));
+        assert_eq!(names, [(&b"a"[..], 5), (b"bc", 28), (b"d", 51)]);
+        assert_eq!(super::names_of_sets(b"set a 0 0\r\nset b 0 0 1\r\n").count(), 0);
+    }
 }

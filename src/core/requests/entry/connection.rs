@@ -73,15 +73,17 @@ impl Requests {
             .then(|| 2 * (longest + self.shared.local_delay(turn).min(TARGET)))
     }
 
-    /// Prefetches the keys of reads that [`Self::execute_alone`] is about to get.
-    pub(crate) fn prefetch_reads(&self, view: &ClusterView, keys: &[Key]) {
+    /// Prefetches the keys that [`Self::execute_alone`] is about to get.
+    pub(crate) fn prefetch(&self, view: &ClusterView, keys: &[Key], mutates: bool) {
         if let Some(available) = self.protocol.available() {
-            let reads = keys.iter().map(|key| Upcoming {
-                partition: view.partition_of(key.as_bytes()),
-                key,
-                mutates: false,
-            });
-            available.coordinator().prefetch(view, reads);
+            available.coordinator().prefetch(
+                view,
+                keys.iter().map(|key| Upcoming {
+                    partition: view.partition_of(key.as_bytes()),
+                    key,
+                    mutates,
+                }),
+            );
         }
     }
 

@@ -39,6 +39,9 @@ impl Ram {
         let mut has_pieces = None;
         self.stage(groups, |shard, at| {
             shard.prefetch_record(places[at]);
+            if intent == Intent::Write {
+                shard.prefetch_tombstones(places[at]);
+            }
             has_pieces.get_or_insert_with(|| shard.has_pieces());
         });
         if has_pieces == Some(true) {

@@ -181,6 +181,11 @@ impl Shard {
         self.likely_record(place).into_iter().for_each(|head| self.slabs.prefetch(head, PREFETCHED_LINES));
     }
 
+    #[inline]
+    pub(super) fn prefetch_tombstones(&self, place: Place) {
+        self.partitions.get(place.slot).into_iter().for_each(Partition::prefetch_tombstones);
+    }
+
     /// Whether any value is too long for the head of its record.
     pub(super) fn has_pieces(&self) -> bool {
         self.slabs.has_pieces()

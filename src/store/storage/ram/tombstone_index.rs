@@ -8,6 +8,7 @@
 use super::KeyHasher;
 use super::slabs::Slabs;
 use crate::storage::Tombstone;
+use crate::storage::cache_lines::prefetch;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -54,6 +55,16 @@ impl TombstoneIndex {
         }
         self.heap.push(Reverse(entry));
         self.tombstones += 1;
+    }
+
+    /// Prefetches the oldest entry, and the place of the next one.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        if let entries @ [oldest, ..] = self.heap.as_slice() {
+            prefetch(oldest);
+            prefetch(entries.as_ptr_range().end);
+            prefetch(&entries[(entries.len() - 1) / 2]);
+        }
     }
 
     /// Decrements the tombstone count. The tombstone's entry may remain in the heap as a stale one.
