@@ -11,10 +11,11 @@ no trailer; 141 the pipe was closed.
 from __future__ import annotations
 
 import argparse
+import binascii
 import collections
 import importlib
 import itertools
-import json
+import json.encoder
 import os
 import re
 import socket
@@ -64,8 +65,8 @@ class Dump:
         else:
             version = f',"version":{flags}' if flags else ""
             expires = "" if ttl_ms is None else f',"expires":{self.read_at // 1_000_000 + ttl_ms}'
-            written = f',"written":"{self.read_at - SKEW_NANOS}.{WRITER}"'
-            self.out.write(f"{{{field('key', key)},{field('value', value)}{version}{expires}{written}}}\n".encode())
+            rest = f'{version}{expires},"written":"{self.read_at - SKEW_NANOS}.{WRITER}"'.encode()
+            self.out.write(b"{%s,%s%s}\n" % (field(b"key", key), field(b"value", value), rest))
             self.keys += 1
 
     def leave_out(self, key: bytes, kind: str) -> None:
@@ -81,11 +82,11 @@ class Dump:
         return 1 if kinds else 0
 
 
-def field(name: str, data: bytes) -> str:
+def field(name: bytes, data: bytes) -> bytes:
     try:
-        return f'"{name}":{json.dumps(data.decode())}'
+        return b'"%s":%s' % (name, json.encoder.encode_basestring_ascii(data.decode()).encode())
     except UnicodeDecodeError:
-        return f'"{name}_hex":"{data.hex()}"'
+        return b'"%s_hex":"%s"' % (name, binascii.hexlify(data))
 
 
 def say(text: str) -> None:
@@ -112,33 +113,45 @@ def export_redis(url: str, pattern: str | None, dump: Dump) -> None:
     options = {"socket_timeout": TIMEOUT, "password": os.environ.get("REDISCLI_AUTH")}
     try:
         client = redis.Redis.from_url(url, **options)
-        if client.info("cluster").get("cluster_enabled"):
-            client = redis.RedisCluster.from_url(url, **options)
+        is_cluster = bool(client.info("cluster").get("cluster_enabled"))
+        if is_cluster:
+            cluster = redis.RedisCluster.from_url(url, **options)
+            servers = [cluster.get_redis_connection(node) for node in cluster.get_primaries()]
         else:
-            own = f"db{client.connection_pool.connection_kwargs.get('db', 0)}"
+            servers, own = [client], f"db{client.connection_pool.connection_kwargs.get('db', 0)}"
             for name, counts in client.info("keyspace").items():
                 if name != own:
                     say(f"reading only {own}; {name} has {counts['keys']:,} keys")
-        for keys in pages(client.scan_iter(match=pattern, count=PAGE_KEYS)):
-            export_redis_page(client, keys, dump)
+        for server in map(redis.Redis.client, servers):
+            for keys in pages(server.scan_iter(match=pattern, count=PAGE_KEYS)):
+                export_redis_page(server, is_cluster, keys, dump)
         if pattern and "*" not in pattern and not dump.keys:
             say("--match is a pattern, so end a prefix with '*'")
     except (redis.RedisError, redis.exceptions.RedisClusterException, ValueError) as error:
         raise ExportError(f"Redis: {error}") from None
 
 
-def export_redis_page(client: Any, keys: list[bytes], dump: Dump) -> None:
+def ask_each(server: Any, command: bytes, keys: list[bytes]) -> list[Any]:
+    """Pipelines one command for many keys, at a quarter of the cost of redis-py's `Pipeline`."""
+    if not keys:
+        return []
+    head = b"*2\r\n$%d\r\n%s\r\n" % (len(command), command)
+    server.connection.send_packed_command([b"".join([b"%s$%d\r\n%s\r\n" % (head, len(key), key) for key in keys])])
+    return [server.connection.read_response() for _ in keys]
+
+
+def export_redis_page(server: Any, is_cluster: bool, keys: list[bytes], dump: Dump) -> None:
     dump.begin_page()
-    values = getattr(client, "mget_nonatomic", client.mget)(keys)
-    # MGET returns nothing for a key of another type.
-    pipeline = client.pipeline(transaction=False)
-    for key, value in zip(keys, values):
-        pipeline.execute_command("TYPE" if value is None else "PTTL", key)
-    for key, value, answer in zip(keys, values, pipeline.execute()):
-        if value is None and answer not in (b"none", b"string"):
-            dump.leave_out(key, answer.decode())
-        elif value is not None and answer != -2:
-            dump.add(key, value, 0, None if answer == -1 else answer)
+    # A cluster takes only the keys of one slot in an MGET, which returns nothing for a key of another type.
+    values = [value for (value,) in ask_each(server, b"MGET", keys)] if is_cluster else server.mget(keys)
+    found = {key: value for key, value in zip(keys, values) if value is not None}
+    for (key, value), ttl_ms in zip(found.items(), ask_each(server, b"PTTL", list(found))):
+        if ttl_ms != -2:
+            dump.add(key, value, 0, None if ttl_ms == -1 else ttl_ms)
+    others = [key for key in keys if key not in found]
+    for key, kind in zip(others, ask_each(server, b"TYPE", others)):
+        if kind not in (b"none", b"string"):
+            dump.leave_out(key, kind.decode())
 
 
 def export_memcached(server: tuple[str, int], dump: Dump) -> None:
@@ -224,7 +237,7 @@ def main() -> int:
     memcached.add_argument("servers", nargs="+", type=address, metavar="HOST:PORT")
     arguments = parser.parse_args()
     try:
-        with open(sys.stdout.fileno(), "wb", 1 << 16, closefd=False) as out:
+        with open(sys.stdout.fileno(), "wb", 1 << 20, closefd=False) as out:
             dump = Dump(out)
             if arguments.source == "redis":
                 export_redis(arguments.url, arguments.match, dump)
