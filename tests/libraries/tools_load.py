@@ -23,8 +23,11 @@ from servers import QUIET, running
 
 EXPORTER = Path(__file__).resolve().parents[2] / "client/python/violet_export.py"
 REDIS_URL = os.environ["REDIS_URL"]
+RESTORED_PORT = 6390
 TTL_MS = 3_600_000
-POLL_SECONDS = 0.001
+POLL_SECONDS = 0.002
+#: A load directly after a wipeout would wait for the end of that wipeout.
+WIPEOUT_SECONDS = 0.5
 
 #: An untimed preparation, and the timed command, which returns the number of keys that it has moved.
 Steps = tuple[Callable[[], object], Callable[[], int]]
@@ -65,6 +68,7 @@ def violet_steps(tool: str) -> Steps:
 
     def wipe() -> None:
         run("violet-client", "wipeout")
+        time.sleep(WIPEOUT_SECONDS)
 
     if tool == "export":
         return lambda: None, lambda: count_keys(sys.executable, EXPORTER, "redis", REDIS_URL)
@@ -75,6 +79,21 @@ def violet_steps(tool: str) -> Steps:
         return lambda: shutil.rmtree("backup", ignore_errors=True), snapshot
     snapshot()
     return wipe, lambda: count_keys("violet-client", "restore", "backup")
+
+
+def start_redis(stack: contextlib.ExitStack, port: int, *flags: str) -> Callable[[], int]:
+    """Returns the function that waits until the server has keys, and counts them."""
+    stack.enter_context(running("redis-server", "--port", str(port), "--save", "", *flags, **QUIET))
+    server = redis.Redis("127.0.0.1", port, retry=None)
+
+    def count() -> int:
+        while True:
+            with contextlib.suppress(redis.RedisError):
+                if keys := server.dbsize():
+                    return keys
+            time.sleep(POLL_SECONDS)
+
+    return count
 
 
 def redis_steps(tool: str) -> Steps:
@@ -92,12 +111,15 @@ def redis_steps(tool: str) -> Steps:
         return master.dbsize()
 
     def start() -> int:
-        with running("redis-server", "--port", "0", "--unixsocket", "socket", "--save", "", **QUIET):
-            server = redis.Redis(unix_socket_path="socket", retry=None)
-            while True:
-                with contextlib.suppress(redis.ConnectionError):
-                    return server.dbsize()
-                time.sleep(POLL_SECONDS)
+        """Starts a master on the file, and two replicas that copy it."""
+        with contextlib.ExitStack() as stack:
+            counts = [start_redis(stack, RESTORED_PORT, "--dbfilename", "dump.rdb", "--repl-diskless-sync-delay", "0")]
+            counts[0]()
+            for port in (RESTORED_PORT + 1, RESTORED_PORT + 2):
+                Path(f"{port}.rdb").unlink(missing_ok=True)
+                role = ("--replicaof", "127.0.0.1", str(RESTORED_PORT), "--replica-serve-stale-data", "no")
+                counts.append(start_redis(stack, port, "--dbfilename", f"{port}.rdb", *role))
+            return min(count() for count in counts)
 
     if tool == "load":
         return lambda: (master.flushall(), master.wait(2, 0)), load

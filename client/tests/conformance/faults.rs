@@ -133,7 +133,7 @@ impl Cluster {
         stats.parse::<Value>().unwrap()["counters"][counter].as_u64().unwrap()
     }
 
-    fn signal(&self, node: usize, name: &str) {
+    pub fn signal(&self, node: usize, name: &str) {
         let pids = std::fs::read_to_string(self.setup.key_file.with_file_name("pids.txt")).unwrap();
         let kill = format!("kill -{name} {}", pids.lines().nth(node).unwrap());
         assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());

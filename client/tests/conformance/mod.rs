@@ -20,6 +20,7 @@
 //! ```
 
 mod abandonment;
+mod busy_reads;
 mod command_line;
 mod faults;
 mod proxy;

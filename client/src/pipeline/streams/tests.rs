@@ -495,3 +495,31 @@ fn a_read_whose_new_streams_are_displaced_backs_off() {
     world.nodes[0] = WORKING;
     assert!(world.finish().text().ends_with("Ok(Item(Item { value: [], flags: 0, token: 7, ttl: None }))\n"));
 }
+
+#[test]
+fn a_short_read_ends_with_a_result_or_returns_to_the_caller() {
+    let end_at = |node| {
+        let (mut world, server) = (World::new(&[node], None), ([127, 0, 0, 1], 0).into());
+        let command = Prepared::new(Command::Get(b"key"), Format::Protobuf).unwrap();
+        let read =
+            ShortRead { ticket: Ticket(1), sequence: 9, id: MessageId([1; 16]), command, reply_bytes: 0 };
+        assert!(!world.streams.send_short_read(Duration::ZERO, server, &read), "it has no stream");
+        world.submit(0);
+        world.step();
+        world.streams.withdraw(Ticket(1));
+        (0..2).for_each(|_| world.step());
+        assert!(world.streams.send_short_read(Duration::ZERO, server, &read));
+        (0..2).for_each(|_| world.step());
+        if node == Node::Hangs {
+            world.log.borrow_mut().now = world.streams.wake_at();
+            world.step();
+        }
+        let text = world.log.borrow().text.clone();
+        text.lines().filter(|line| line.contains("ShortRead")).collect::<String>()
+    };
+    assert_eq!(end_at(Node::Answers(Status::NoSuchKey)), "0 ShortRead(9, Some(NoSuchKey))");
+    assert_eq!(end_at(Node::Answers(Status::Overload)), "0 ShortRead(9, None)");
+    assert_eq!(end_at(Node::Crashes), "0 ShortRead(9, None)");
+    let step = Timeouts::new(&RetryPolicy::default(), None).step.as_millis();
+    assert_eq!(end_at(Node::Hangs), format!("{step} ShortRead(9, None)"));
+}

@@ -72,3 +72,15 @@ fn a_slow_write_after_local_reads_is_sent_once() {
     world.check();
     assert_eq!(world.sent.iter().filter(|sent| 500 < sent.1).count(), 1);
 }
+
+#[test]
+fn reads_of_many_keys_go_to_few_nodes() {
+    let mut world = adaptive(15, true);
+    world.run(500, DISTINCT, 10);
+    (world.cluster.serving, world.cluster.forwarded) = (BTreeSet::new(), 0);
+    (0..64).for_each(|key| world.submit(Command::Get(&[key])));
+    world.check();
+    // In the model, each key is on three consecutive nodes.
+    assert!((5..=8).contains(&world.cluster.serving.len()), "{:?}", world.cluster.serving);
+    assert_eq!(world.cluster.forwarded, 0);
+}
