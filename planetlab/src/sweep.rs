@@ -109,7 +109,10 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode> {
     let mut passed = 0;
     for (number, (part, variant)) in (1..).zip(&turns).take_while(|_| interrupt::pending().is_none()) {
         let label = variant.map(|(name, value)| format!("{name}={value}"));
-        let (part, members) = (part.with_variant(label.clone()), part.targets());
+        // The runs of one repeat get the same requests, so that their differences are not the generator's.
+        let repeat = (number - 1) / (parts.len() * variants.len());
+        let seed = started * REPEATS_MAX as u64 + repeat as u64;
+        let (part, members) = (part.with_variant(label.clone(), seed), part.targets());
         let cluster =
             format!("of {}{}", members.hosts.len(), label.map_or(String::new(), |it| format!(" with {it}")));
         println!("Cluster {cluster}, run {number} of {}:", turns.len());

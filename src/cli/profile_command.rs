@@ -70,6 +70,8 @@ pub fn command() -> Command {
             .value_parser(value_parser!(u64))
             .requires("input")
             .hide(true),
+        flag("subject", "text", "What was profiled, for the title of the flame graph. [default: the name of the file]")
+            .requires("input"),
     ])
 }
 
@@ -82,6 +84,13 @@ pub fn run(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     // A missing directory must not cost a profile that cannot be taken again.
     std::fs::metadata(output.with_file_name(".")).map_err(|error| Failure::File(output.clone(), error))?;
     let (mut costs, mut left_out) = (None, None);
+    let read = |input: &Path| -> Result<Raw, Failure> {
+        let mut raw = read(input)?;
+        let file =
+            input.file_name().filter(|name| *name != "-").map(|name| name.to_string_lossy().into_owned());
+        raw.subject = matches.get_one("subject").cloned().or(file);
+        Ok(raw)
+    };
     let profile = match (path("input"), matches.get_one::<u64>(CHILD_FLAG)) {
         (Some(input), Some(debug_bytes)) => {
             let (answer, mut stdout) =

@@ -1,6 +1,7 @@
 //! The node's sockets: opens them, moves datagrams in batches, and accepts TCP connections.
 
 pub(crate) mod acceptor;
+pub(crate) mod arrival;
 pub(crate) mod batch;
 pub(crate) mod floods;
 mod moved;

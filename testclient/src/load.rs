@@ -6,6 +6,7 @@
 
 pub mod grid;
 pub mod host;
+mod items;
 mod words;
 
 use std::collections::BTreeMap;
@@ -18,8 +19,9 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use violet_cli_support::text;
 use violet_client::Format;
-use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX};
+use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX, item};
 
+use self::items::ItemArguments;
 use self::words::phase_lines;
 use crate::check::still_there;
 use crate::recording;
@@ -34,7 +36,7 @@ use violet_measure::names::{KEY_BYTES_MAX, KEY_BYTES_MIN, KeyNames, Mark};
 use violet_measure::report::Progress;
 use violet_measure::search::{self, SearchPlan};
 use violet_measure::values::{Contents, Random};
-use violet_measure::workload::{Fault, Faults, KeyOrder, Keys, Mix, Route, Target, ValueBytes};
+use violet_measure::workload::{Fault, Faults, KeyOrder, Keys, Mix, Route, THREADS_MAX, Target, ValueBytes};
 use violet_results::findings;
 use violet_results::result::{Arrivals, Check, OVERWHELMED_POINT, Phase, RunResult};
 use violet_results::result_file::{check_writable, write_json};
@@ -81,11 +83,14 @@ pub struct LoadArguments {
     /// Number of keys. They are preloaded by a closed loop.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000)]
     pub keys: usize,
+    /// Whether and how the load sends items.
+    #[command(flatten)]
+    pub items: ItemArguments,
     /// Key size in bytes, 8 to 32.
     #[arg(long, value_name = "BYTES", default_value_t = KEY_BYTES_MIN, value_parser = parse_key_bytes)]
     pub key_bytes: usize,
-    /// Key distribution: uniform, sequential, zipf:THETA, hot:PERCENT-OF-REQUESTS:PERCENT-OF-KEYS, absent
-    /// (never stored; use with --mix get:100).
+    /// Key distribution: uniform, sequential, zipf:THETA (the skew: with 0.99, the top key of 10,000 gets a tenth of the
+    /// requests), hot:PERCENT-OF-REQUESTS:PERCENT-OF-KEYS, absent (never stored; use with --mix get:100).
     #[arg(long, value_name = "ORDER", default_value = "uniform")]
     pub key_order: KeyOrder,
     /// Value size in bytes: 100, 1-1000, lognormal:MEDIAN:SIGMA, file:PATH (one size per line).
@@ -166,7 +171,13 @@ impl From<ArrivalsChoice> for Arrivals {
 pub fn run(arguments: &LoadArguments) -> Result<bool> {
     let servers = arguments.common.servers()?;
     check_writable(&arguments.common.run.json)?;
-    let format = arguments.common.run.format.map_or(Format::Protobuf, Format::from);
+    let items = arguments.items.items(arguments.route)?;
+    let is_memcached = arguments.items.memcached;
+    let format = arguments
+        .common
+        .run
+        .format
+        .map_or(if is_memcached { Format::Raw } else { Format::Protobuf }, Format::from);
     let seed = arguments.common.run.seed.unwrap_or_else(Random::fresh_seed);
     let plans = plans(arguments);
     plans.fill.as_ref().map_or(Ok(()), PhasePlan::check)?;
@@ -185,17 +196,10 @@ pub fn run(arguments: &LoadArguments) -> Result<bool> {
         interrupted: Stop::on_signals().context("cannot catch signals")?,
         living: Vec::new(),
     };
-    watch::check_access(&servers, format)?;
-    let alive = alive::alive(&servers, format)?;
-    let invalid = alive::invalid_reply_text(&servers, &alive, format)?;
-    let silence = invalid.clone().or_else(|| alive::silence_text(&servers, &alive, format));
-    if !alive.contains(&true) {
-        if let Some(invalid) = invalid {
-            bail!(invalid);
-        }
-        bail!("{}; start them, or correct the list", silence.unwrap_or_default());
-    }
-    run.progress.line(&format!("load, {}: {}", format_name(format), recording::heading(&run.result)));
+    items.into_iter().for_each(|items| run.keys.make_items(items));
+    let (alive, silence) = if is_memcached { items::living(&servers)? } else { living(&servers, format)? };
+    let protocol = arguments.items.protocol().unwrap_or(format_name(format));
+    run.progress.line(&format!("load, {protocol}: {}", recording::heading(&run.result)));
     if arguments.no_fill {
         run.progress.line(
             "  --no-fill: every run has its own keys, so a GET is a miss until this run has written its key",
@@ -212,6 +216,21 @@ pub fn run(arguments: &LoadArguments) -> Result<bool> {
     run.living = servers.iter().zip(&alive).filter(|(_, alive)| **alive).map(|(server, _)| *server).collect();
     let done = run.phases(arguments, &plans);
     run.end(done, arguments.common.run.json.as_ref(), (!arguments.fill_only).then_some(&arguments.waits_ms))
+}
+
+/// Which servers answer, and a sentence about the others. It fails if none does.
+fn living(servers: &[SocketAddr], format: Format) -> Result<(Vec<bool>, Option<String>)> {
+    watch::check_access(servers, format)?;
+    let alive = alive::alive(servers, format)?;
+    let invalid = alive::invalid_reply_text(servers, &alive, format)?;
+    let silence = invalid.clone().or_else(|| alive::silence_text(servers, &alive, format));
+    if !alive.contains(&true) {
+        if let Some(invalid) = invalid {
+            bail!(invalid);
+        }
+        bail!("{}; start them, or correct the list", silence.unwrap_or_default());
+    }
+    Ok((alive, silence))
 }
 
 enum Main {
@@ -273,12 +292,15 @@ fn plans(arguments: &LoadArguments) -> Plans {
 fn contents(arguments: &LoadArguments, format: Format, seed: u64) -> Result<Contents> {
     let sizes = arguments.value_bytes.load()?;
     let bytes_max = match format {
+        _ if arguments.items.memcached => item::LARGE_VALUE_BYTES_MAX,
+        _ if arguments.items.items => item::VALUE_BYTES_MAX,
         Format::Raw => RAW_VALUE_BYTES_MAX,
         Format::Protobuf => PROTOBUF_VALUE_BYTES_MAX,
     };
     let sizes = sizes.up_to(bytes_max).with_context(|| {
         let asked = &arguments.value_bytes;
-        format!("--value-bytes {asked}: {} supports values of up to {bytes_max} bytes", format_name(format))
+        let protocol = arguments.items.protocol().unwrap_or(format_name(format));
+        format!("--value-bytes {asked}: {protocol} supports values of up to {bytes_max} bytes")
     })?;
     let contents = Contents::new(seed, sizes);
     let Some(path) = &arguments.value_text else { return Ok(contents) };
@@ -307,6 +329,7 @@ fn begin_result(arguments: &LoadArguments, servers: &[SocketAddr], seed: u64, fo
     ]);
     // `compare` rejects results whose settings differ, and older results lack these two.
     settings.extend(arguments.failover.then(|| ("failover".to_owned(), "true".to_owned())));
+    settings.extend(arguments.items.settings());
     if arguments.ids != IdKind::Course {
         settings.insert("ids".to_owned(), arguments.ids.name().to_owned());
     }
@@ -441,6 +464,23 @@ impl Run {
         }
     }
 
+    /// Returns how many keys may be left.
+    fn remove_keys(&mut self, waits_ms: &[u64]) -> Result<usize> {
+        if self.keys.items().is_none() {
+            let waits: Vec<Duration> = waits_ms.iter().map(|&ms| Duration::from_millis(ms)).collect();
+            return batch::remove(&self.living, self.keys.target.format, &waits, self.keys.names());
+        }
+        let plan =
+            PhasePlan { work: Work::RemoveAll, waits_ms: waits_ms.to_vec(), ..PhasePlan::fill(THREADS_MAX) };
+        self.keys.target.servers.clone_from(&self.living);
+        // The TTL removes the rest, so a failure ends the attempt.
+        let mut until_failure = |it: &PhaseProgress| {
+            if it.timed_out == 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        let counts = run_phase(&plan, &mut self.keys, &mut until_failure)?.counts;
+        Ok(self.keys.count().saturating_sub((counts.good + counts.wrong) as usize))
+    }
+
     /// Writes the result and, if `waits_ms` gives the timeouts for it, removes the keys. It does both even after an error.
     fn end(mut self, done: Result<()>, json: Option<&PathBuf>, waits_ms: Option<&Vec<u64>>) -> Result<bool> {
         self.result.incomplete = done.as_ref().err().map(|error| format!("{error:#}"));
@@ -451,8 +491,7 @@ impl Run {
         host::after(&mut self.result.machines[0], self.ticks);
         let written = json.map_or(Ok(()), |path| write_json(path, &self.result));
         if let Some(waits_ms) = waits_ms {
-            let waits: Vec<Duration> = waits_ms.iter().map(|&ms| Duration::from_millis(ms)).collect();
-            let left = batch::remove(&self.living, self.keys.target.format, &waits, self.keys.names())?;
+            let left = self.remove_keys(waits_ms)?;
             still_there(left).iter().for_each(|text| self.progress.line(text));
         }
         done.and(written)?;

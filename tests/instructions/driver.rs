@@ -143,7 +143,12 @@ impl Driver {
                     has_connection_input = true;
                 }
                 Input::ReplyToConnection(bytes) => {
-                    self.connection.on_reply(now, bytes, BufferAllowance::Ample);
+                    self.connection.on_reply(
+                        &process_of(&mut self.hosts[FRONT_END]).node,
+                        now,
+                        bytes,
+                        BufferAllowance::Ample,
+                    );
                     has_connection_input = true;
                 }
                 Input::DiskRead { node, read, bytes } => {

@@ -290,7 +290,7 @@ impl Sheet {
         let state = match () {
             () if stats.leaving == Some(true) => State::Leaving,
             () if stats.aside => State::Aside,
-            () if stats.catching_up => State::CatchingUp,
+            () if stats.catching_up || 0 < stats.repair.filling_partitions => State::CatchingUp,
             () => State::Alive,
         };
         let replicas = stats.placement.as_ref().map_or(0, |placement| placement.replicas);
@@ -455,10 +455,14 @@ impl Cluster {
     }
 
     /// The estimated number of distinct keys, extrapolated from the members that report their partitions;
-    /// `None` if none does.
+    /// `None` if none does. A member that is catching up lacks keys, so it counts only if all do.
     #[must_use]
     pub fn keys(&self) -> Option<u64> {
-        let known = self.figures().filter_map(|figures| Some((figures.keys, figures.owned_partitions?)));
+        let is_complete = |member: &&Member| member.figures.is_some() && member.state != State::CatchingUp;
+        let has_complete = self.members.iter().any(|member| is_complete(&member));
+        let counted = self.members.iter().filter(|member| !has_complete || is_complete(member));
+        let figures = counted.filter_map(|member| member.figures.as_ref());
+        let known = figures.filter_map(|figures| Some((figures.keys, figures.owned_partitions?)));
         let (copies, owned, partitions) =
             known.fold((0.0, 0.0, 0.0_f64), |(copies, owned, partitions), (keys, (own, all))| {
                 (copies + keys as f64, owned + own as f64, partitions.max(all as f64))

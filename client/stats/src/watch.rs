@@ -1,11 +1,13 @@
 //! The bulk request `WATCH`, by which `violet-client hot`, `slow` and `follow` poll a node. Keys are in hexadecimal.
 
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+use std::time::Duration;
 
 /// A poll, which renews the watcher's lease. With neither filter, the node counts hot keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Question {
-    /// Resets the counts of hot keys.
+    /// Resets the counts of hot keys, and asks for the slow requests of the past.
     #[serde(default)]
     pub fresh: bool,
     /// The key to trace.
@@ -14,6 +16,9 @@ pub struct Question {
     /// The threshold of the slow log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub over_ms: Option<u64>,
+    /// A finer threshold, which replaces `over_ms`. Nodes of 0.8.0 ignore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub over_us: Option<u64>,
     /// Ends the lease.
     #[serde(default)]
     pub stop: bool,
@@ -27,6 +32,16 @@ impl Question {
     pub fn parse(json: &[u8]) -> Option<Self> {
         serde_json::from_slice(json).ok()
     }
+
+    /// The threshold of the slow log, if the watcher wants that.
+    #[must_use]
+    pub fn threshold(&self) -> Option<Duration> {
+        self.over_us.map(Duration::from_micros).or(self.over_ms.map(Duration::from_millis))
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// A node's reply to a [`Question`].
@@ -54,6 +69,9 @@ impl Reply {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Collected {
+    /// The busiest hosts and sockets since the last reset.
+    #[serde(skip_serializing_if = "is_default")]
+    pub clients: Vec<BusyClient>,
     /// The slow requests and steps that were dropped since the last poll.
     pub dropped: u64,
     /// The most requested keys since the last reset.
@@ -74,6 +92,22 @@ pub struct Collected {
 pub struct HotKey {
     /// The key.
     pub key: String,
+    /// The name of its item, if that is too long to be the key and the node knows it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// Its reads.
+    pub reads: u64,
+    /// Its writes.
+    pub writes: u64,
+}
+
+/// The estimated requests of one client.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BusyClient {
+    /// Its address.
+    pub host: IpAddr,
+    /// Its port; `None` for the sum of all ports.
+    pub port: Option<u16>,
     /// Its reads.
     pub reads: u64,
     /// Its writes.
@@ -86,10 +120,22 @@ pub struct HotKey {
 pub struct SlowRequest {
     /// When it was noted, by the node's clock.
     pub at_ms: u64,
-    /// Where it waited, or who answered it.
+    /// The client's address, or "via" and that of its front end.
+    #[serde(skip_serializing_if = "is_default")]
+    pub client: String,
+    /// How much of its time `how` certainly explains.
+    #[serde(skip_serializing_if = "is_default")]
+    pub explained_ms: f64,
+    /// What it waited for.
     pub how: String,
+    /// The same in all entries of one request; 0 if it has no others.
+    #[serde(skip_serializing_if = "is_default")]
+    pub id: u64,
     /// Its key.
     pub key: String,
+    /// The name of its item, if that is too long to be the key and the node knows it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
     /// Its kind, such as `get`.
     pub request: String,
     /// How long it took.

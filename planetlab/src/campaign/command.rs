@@ -103,6 +103,7 @@ pub struct Campaign {
     at_once: usize,
     sweep: Option<u64>,
     variant: Option<String>,
+    seed: Option<u64>,
     /// Set if the hosts generate load together.
     agent_port: Option<u16>,
     timeline: Option<Timeline>,
@@ -135,6 +136,7 @@ impl Campaign {
             at_once: inventory::at_once(matches),
             sweep: None,
             variant: None,
+            seed: None,
             agent_port: matches.get_one("agent-port").copied().filter(|_| matches.get_flag("together")),
             inventory,
             timeline: None,
@@ -162,9 +164,13 @@ impl Campaign {
         Inventory { hosts: self.inventory.hosts[..count].to_vec(), ..self.inventory.clone() }
     }
 
-    /// A copy whose runs record that their nodes have this `name=value`, if any.
-    pub fn with_variant(&self, variant: Option<String>) -> Self {
-        Self { variant, ..self.clone() }
+    /// A copy whose runs record that their nodes have this `name=value`, if any, and whose load has this seed unless the plan
+    /// sets one.
+    pub fn with_variant(&self, variant: Option<String>, seed: u64) -> Self {
+        let plan = text::decode_lossy(self.plan_text.as_deref().unwrap_or_default()).parse::<toml::Table>();
+        let has_seed = plan.is_ok_and(|plan| plan.contains_key("seed"))
+            || self.words.iter().any(|it| it.starts_with("seed="));
+        Self { variant, seed: (!has_seed).then_some(seed), ..self.clone() }
     }
 
     /// Has the first load host's test client check the plan and `--set`, without sending load.
@@ -374,6 +380,7 @@ impl Campaign {
                 .map(str::to_owned)
                 .into_iter()
                 .chain(self.words.clone())
+                .chain(self.seed.map(|seed| format!("--seed={seed}")))
                 .chain(of_timeline)
                 .collect(),
             program: self.program.clone(),

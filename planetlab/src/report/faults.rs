@@ -10,7 +10,6 @@ use violet_results::words;
 use super::results::Measured;
 use super::tables::Cell;
 use crate::faults::Applied;
-use crate::probe::table::median;
 use crate::setup::Setup;
 
 /// Commands that are at most this far apart were meant to coincide.
@@ -33,7 +32,7 @@ pub const HEAD: [&str; 11] = [
 /// How to read [`periods`].
 pub const ABOUT: &str = "The table counts a request where it was first sent, if the result records that, and the chart where it \
                          ended. All seconds count from the start of the first load. A fault's period includes the requests \
-                         in flight at its start. p50 is that of the median second, and p99 that of the worst.";
+                         in flight at its start. Percentiles are those of all requests of the period.";
 
 /// The faults during the result of a load host: as events on its timeline, and as commands.
 pub fn during(result: &RunResult, setup: &Setup, host: &str) -> (Vec<Event>, Vec<String>) {
@@ -122,24 +121,25 @@ pub fn spans(load: &Phase, faults: &[Event]) -> Vec<(String, Range<u64>)> {
     periods
 }
 
-/// The p50 of the median second, and the p99 of the worst. A second without such requests has neither.
-pub fn percentiles(seconds: &[&Second], part: Access) -> [Option<f64>; 2] {
-    let known = || seconds.iter().map(|second| part.in_second(second)).filter(|it| 0.0 < it.p50_ms);
-    [median(known().map(|it| it.p50_ms)), known().map(|it| it.p99_ms).reduce(f64::max)]
+/// The p50 and p99 of a period, if it had such requests and the result has their histograms.
+pub fn percentiles(load: &Phase, span: &Range<u64>, part: Access) -> [Option<f64>; 2] {
+    let latency = load.latency_in(span.clone(), part);
+    [50.0, 99.0].map(|at| (!latency.0.is_empty()).then(|| latency.ms(at)))
 }
 
 /// `origin` is the second of the run from which the rows count.
 fn periods_of(load: &Phase, origin: f64, faults: &[Event]) -> Vec<Vec<Cell>> {
-    let seconds = if load.seconds_by_start.is_empty() { &load.seconds } else { &load.seconds_by_start };
     let offset = (load.at_seconds - origin).round() as u64;
-    let row = |(name, span)| period(seconds, &format!("{}, {name}", load.name), span, offset);
+    let row = |(name, span)| period(load, &format!("{}, {name}", load.name), span, offset);
     spans(load, faults).into_iter().filter_map(row).collect()
 }
 
-fn period(all: &[Second], name: &str, span: Range<u64>, offset: u64) -> Option<Vec<Cell>> {
+fn period(load: &Phase, name: &str, span: Range<u64>, offset: u64) -> Option<Vec<Cell>> {
+    let all = if load.seconds_by_start.is_empty() { &load.seconds } else { &load.seconds_by_start };
     let seconds: Vec<&Second> = all.iter().filter(|second| span.contains(&second.at)).collect();
     seconds.first()?;
-    let latencies = [Access::Reads, Access::Writes].into_iter().flat_map(|part| percentiles(&seconds, part));
+    let latencies =
+        [Access::Reads, Access::Writes].into_iter().flat_map(|part| percentiles(load, &span, part));
     let sum = |count: fn(&Second) -> u64| seconds.iter().copied().map(count).sum::<u64>();
     let rate = |count: u64| Cell::text(words::rate(count as f64 / seconds.len() as f64));
     let wrong = sum(|second| second.wrong);
@@ -163,7 +163,8 @@ fn period(all: &[Second], name: &str, span: Range<u64>, offset: u64) -> Option<V
 #[cfg(test)]
 mod tests {
     use violet_results::fake;
-    use violet_results::result::Percentiles;
+    use violet_results::packed::Packed;
+    use violet_results::result::Latency;
 
     use super::super::results::tests::sample;
     use super::super::tables;
@@ -172,15 +173,13 @@ mod tests {
     /// A load from second 20 to 26 of its run, with a fault whose timeouts occur after it.
     fn faulted() -> Measured {
         let second = |at| {
-            let (good, ms) = if (2..4).contains(&at) { (30, 900.0) } else { (50, 100.0) };
-            Second {
-                at,
-                offered: 50,
-                good,
-                timed_out: 50 - good,
-                reads: Percentiles { p50_ms: ms, p99_ms: ms },
-                ..Second::default()
-            }
+            let good = if (2..4).contains(&at) { 30 } else { 50 };
+            Second { at, offered: 50, good, timed_out: 50 - good, ..Second::default() }
+        };
+        let histograms = |at| {
+            let mut reads = Latency::new();
+            reads.record(std::time::Duration::from_millis(if (2..4).contains(&at) { 900 } else { 100 }));
+            [Packed::from(&reads), Packed::default()]
         };
         let seconds_by_start = (0..6).map(second).collect();
         let seconds = (0..6).map(|at| Second { at, ..second(at.saturating_sub(2)) }).collect();
@@ -190,6 +189,7 @@ mod tests {
             window_seconds: 6.0,
             seconds,
             seconds_by_start,
+            histograms_by_start: (0..6).map(histograms).collect(),
             by_server: sample("eu", 1, 900.0, 40).result.phases[0].by_server.clone(),
             ..fake::phase(50.0, 260, 40)
         };

@@ -21,8 +21,8 @@ use super::{Charted, faults};
 pub const REPEATS_MIN: usize = 4;
 const ABOUT: &str = "Each figure is the median of the repeats, with their lowest and highest in brackets. Each repeat had a new \
                      cluster, and the variants took turns. A difference exceeds the spread if the two ranges do not overlap. \
-                     For a period, p50 is that of its median second, and p99 that of its worst. The curves are medians of \
-                     the repeats.";
+                     The variants of a repeat had the same seed. The curves over time are medians of the repeats, and the \
+                     shading shows their range.";
 
 /// One load of one run.
 type Repeat<'a> = (&'a Measured, Load<'a>);
@@ -204,7 +204,7 @@ fn figures((measured, load): &Repeat) -> Vec<Figure> {
             words::rate,
         );
         for &part in load.parts() {
-            for (name, ms) in ["p50", "p99"].into_iter().zip(faults::percentiles(&seconds, part)) {
+            for (name, ms) in ["p50", "p99"].into_iter().zip(faults::percentiles(phase, &span, part)) {
                 add(format!("{} {period}", part.figure(name)), ms, words::latency);
             }
         }

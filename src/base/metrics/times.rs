@@ -26,6 +26,8 @@ pub enum Timer {
     RemoteRead,
     /// One fsync of the log or of a backup segment.
     Fsync,
+    /// A member's frame, from its receipt until this node handles it.
+    PeerQueue,
 }
 
 /// One thread's latency histograms, in nanoseconds.

@@ -45,7 +45,8 @@ impl Costs {
         self.nodes.iter().filter_map(|(_, growth)| growth.rate(prefix)).reduce(|a, b| a + b)
     }
 
-    fn requests(&self) -> f64 {
+    /// The requests per second of all nodes.
+    pub fn requests(&self) -> f64 {
         self.rate("violet_requests_total").unwrap_or(0.0)
     }
 

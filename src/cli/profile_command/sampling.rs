@@ -53,7 +53,9 @@ fn take_alone(
     let costs = costs([(endpoint, &sample)]);
     let mut profile = sample.profile?;
     if is_raw {
-        profile = render(&parse(&profile)?, query.format, binary)?;
+        let mut raw = parse(&profile)?;
+        raw.subject = Some(profile::subject(&[endpoint.admin()], costs.as_ref().map(Costs::requests)));
+        profile = render(&raw, query.format, binary)?;
     }
     Ok(Taken { profile: Some(profile), costs, left_out: Vec::new() })
 }
@@ -89,12 +91,16 @@ fn take_merged(
         let build = raw.build_id().unwrap_or("unknown");
         format!("{admin}: it runs another build, {build}; profile it alone, or pass that build as --binary")
     }));
-    let merged = same.into_iter().map(|(_, raw)| raw).reduce(|mut all, one| {
+    let nodes: Vec<_> = same.iter().map(|(admin, _)| *admin).collect();
+    let costs = costs(endpoints.iter().zip(&samples));
+    let load = costs.as_ref().filter(|_| left_out.is_empty()).map(Costs::requests);
+    let mut merged = same.into_iter().map(|(_, raw)| raw).reduce(|mut all, one| {
         all.merge(&one);
         all
     });
+    merged.iter_mut().for_each(|raw| raw.subject = Some(profile::subject(&nodes, load)));
     let profile = merged.map(|raw| render(&raw, query.format, binary)).transpose()?;
-    Ok(Taken { profile, costs: costs(endpoints.iter().zip(&samples)), left_out })
+    Ok(Taken { profile, costs, left_out })
 }
 
 /// The readings are at least `time_min` apart, even if the node refuses the profile. The first finds an unreachable node early.

@@ -26,13 +26,18 @@ struct Wait {
 }
 
 /// The waits that a node causes itself.
-const OWN: [Wait; 2] = [
+const OWN: [Wait; 3] = [
     Wait {
         heading: "queue p99",
         metric: "violet_request_duration_seconds",
         cause: "It stalls or is overloaded; 'violet-client slow' lists the requests.",
     },
     Wait { heading: "fsync p99", metric: "violet_fsync_duration_seconds", cause: "Check its disk." },
+    Wait {
+        heading: "peer queue p99",
+        metric: "violet_peer_queue_duration_seconds",
+        cause: "It stalls or is overloaded, and the members that write to it wait.",
+    },
 ];
 /// The waits that include waiting for other members. They blame nobody, and are reported only if no cause is found.
 const SHARED: [Wait; 2] = [
@@ -110,10 +115,12 @@ fn memory(growth: &Growth) -> [Option<String>; 2] {
 fn findings(nodes: &[(SocketAddr, Growth)], links: &Links) -> Vec<String> {
     let mut lines = [kernel_drops(nodes), slow_links(links)].concat();
     let starved = ranked(nodes, |growth| growth.rate(RUN_QUEUE).filter(|share| STARVED_FROM <= *share));
-    let [queue, fsync] = &OWN;
+    let [queue, fsync, peer_queue] = &OWN;
     // If most nodes lack CPU time, a long queue may be chance, and must not compete with a measured cause.
     if lines.is_empty() || 2 * starved.len() <= nodes.len() {
-        lines.extend(own_waits(nodes, queue));
+        let of_clients = own_waits(nodes, queue);
+        // A node without clients shows its stalls only in the members' frames.
+        lines.extend(if of_clients.is_empty() { own_waits(nodes, peer_queue) } else { of_clients });
     }
     lines.extend(own_waits(nodes, fsync));
     if lines.is_empty() {
@@ -249,7 +256,7 @@ mod tests {
         let node = |(port, figures): (u16, &[u32; 4])| {
             let [p99s @ .., waited] = figures.map(|ms| f64::from(ms) / 1e3);
             let mut text = format!("{RUN_QUEUE} {waited}\n{}", metrics(port));
-            for (Wait { metric, .. }, p99) in OWN.iter().chain(&SHARED).zip(p99s) {
+            for (Wait { metric, .. }, p99) in OWN[..2].iter().chain(&SHARED).zip(p99s) {
                 text += &format!("{metric}_bucket{{le=\"{p99}\"}} 9\n{metric}_bucket{{le=\"+Inf\"}} 9\n");
             }
             (([127, 0, 0, 1], port).into(), Growth::between("", &text, Duration::from_secs(1)))
@@ -269,13 +276,23 @@ mod tests {
         let well = [1, 1, 2, 10];
         let text =
             check(&[[1, 1, 128, 10], [128, 1, 2, 10], well], "Slow node: 127.0.0.1:2, queue p99 128 ms");
-        assert!(text.contains("127.0.0.1:2 - - 1% 128 ms 1.00 ms 2.00 ms - "), "{text}");
+        assert!(text.contains("127.0.0.1:2 - - 1% 128 ms 1.00 ms - 2.00 ms - "), "{text}");
         check(
             &[well, [1, 64, 64, 10]],
             "Slow node: 127.0.0.1:2, fsync p99 64 ms against a median of 1.00 ms",
         );
         check(&[[1, 1, 64, 10], well, well], "Waits for other members: 127.0.0.1:1, commit p99");
         check(&[well, well, [8, 1, 2, 10]], "No node stands out.");
+    }
+
+    #[test]
+    fn a_stalling_replica_without_clients_is_named() {
+        let metric = OWN[2].metric;
+        let frames = |node| {
+            let p99 = if node == 3 { 0.268 } else { 0.001 };
+            format!("{metric}_bucket{{le=\"{p99}\"}} 9\n{metric}_bucket{{le=\"+Inf\"}} 9\n")
+        };
+        check_with(&[[1, 1, 268, 0]; 3], frames, "Slow node: 127.0.0.1:3, peer queue p99 268 ms");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! kernel has the replies, so that the time in the outbox and in the commit queue counts.
 
 use super::Outbox;
+use violet_base::ids::MemberId;
 use violet_base::metrics::Metric;
 use violet_base::metrics::times::{Timer, command_of};
 use violet_base::time::{Duration, Instant};
@@ -36,7 +37,26 @@ pub struct Timed {
     requests: u32,
 }
 
+/// A member's frame, which may end the wait of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Frame {
+    pub(crate) from: MemberId,
+    pub(crate) received_at: Instant,
+    pub(crate) handled_at: Instant,
+}
+
+impl Default for Frame {
+    fn default() -> Self {
+        Self { from: MemberId(0), received_at: Instant::FAR, handled_at: Instant::FAR }
+    }
+}
+
 impl Outbox {
+    /// The frame that the handler of this time works on, if any.
+    pub(crate) fn frame_at(&self, now: Instant) -> Option<Frame> {
+        Some(self.frame).filter(|frame| frame.handled_at == now)
+    }
+
     /// Starts accounting for a client request that arrived at `received_at`. [`Outbox::end_requests`] records its latency.
     #[inline]
     pub fn take_up(&mut self, received_at: Instant) -> Taking<'_> {

@@ -18,6 +18,7 @@ pub(crate) use owned::OwnedOp;
 use crate::cluster::link::SMALL_BYTES_MAX;
 use violet_base::ids::RequestKey;
 use violet_base::metrics::Metric;
+use violet_base::time::Instant;
 use violet_wire::item::{Command, Expiry, Verb};
 use violet_wire::{Key, Value};
 
@@ -94,6 +95,8 @@ pub(crate) struct LocalCommand<'a> {
     pub(crate) command: &'a Command<'a>,
     /// The compare-and-set token of a new item.
     pub(crate) token: u64,
+    /// When it reached this host.
+    pub(crate) received_at: Instant,
 }
 
 impl Action<'_> {
@@ -183,6 +186,15 @@ impl<'a> Change<'a> {
 /// Whether the outcome depends on the stored record.
 pub(crate) fn is_conditional(command: &Command<'_>) -> bool {
     !matches!(command.verb, Verb::Set | Verb::Remove) || command.token != 0 || command.expiry == Expiry::Keep
+}
+
+/// The word for the requests of a counter, in traces and the slow log.
+pub(crate) fn kind_of(metric: Metric) -> &'static str {
+    match metric {
+        Metric::RequestsGet => "get",
+        Metric::RequestsRemove => "remove",
+        _ => "put",
+    }
 }
 
 /// The request counter of an item command.

@@ -32,14 +32,14 @@ pub use growth::Growth;
 pub use objects::{build_id, own_program};
 pub use query::{Format, HZ, Query, SECONDS};
 pub use raw::{Raw, RawError};
-pub use render::{RenderError, render};
+pub use render::{RenderError, render, subject};
 pub use symbolizer::{CHILD_FLAG, CHILD_TIME_MAX, Symbolizer, answer_node};
 
 use query::QueryError;
 use rustix::time::{ClockId, clock_gettime};
 use slot::{Permit, Slot};
 use std::io;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use symbolizer::ChildError;
 
@@ -96,12 +96,18 @@ impl Profiles {
         Self { symbolizer, slot: Slot::default() }
     }
 
-    /// Takes the profile that a query string asks for.
-    pub(super) fn take(&self, query: &str, client: &TcpStream) -> Result<Profile, Refusal> {
+    /// Takes the profile that a query string asks for. `requests` counts the node's requests so far.
+    pub(super) fn take(
+        &self,
+        query: &str,
+        client: &TcpStream,
+        requests: &dyn Fn() -> u64,
+    ) -> Result<Profile, Refusal> {
         let wanted = Query::parse(query).and_then(check_build).map_err(Refusal::BadQuery)?;
         let client = client.try_clone().map_err(|error| Refusal::Failed(error.into()))?;
+        let admin = client.local_addr().ok();
         let permit = self.slot.acquire(client).ok_or(Refusal::Busy)?;
-        self.sample(&wanted, &permit).map_err(Refusal::Failed)
+        self.sample(&wanted, &permit, admin, requests).map_err(Refusal::Failed)
     }
 
     /// Whether a profile is being taken.
@@ -115,16 +121,24 @@ impl Profiles {
         self.slot.stop();
     }
 
-    fn sample(&self, wanted: &Query, permit: &Permit<'_>) -> Result<Profile, SampleError> {
+    fn sample(
+        &self,
+        wanted: &Query,
+        permit: &Permit<'_>,
+        admin: Option<SocketAddr>,
+        requests: &dyn Fn() -> u64,
+    ) -> Result<Profile, SampleError> {
         let map = objects::Map::of_this_process()?;
         let cpu_time = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-        let (began, cpu_before) = (Instant::now(), cpu_time());
+        let (began, cpu_before, requests_before) = (Instant::now(), cpu_time(), requests());
         let tree = sampler::sample(wanted.hz, || permit.wait(Duration::from_secs(wanted.seconds)))?;
         let (duration, cpu) = (began.elapsed(), cpu_time().saturating_sub(cpu_before));
         if permit.is_displaced() {
             return Err(SampleError::Displaced);
         }
         let mut raw = Raw::new(&tree, map, wanted.with_system);
+        let rate = (requests() - requests_before) as f64 / duration.as_secs_f64();
+        raw.subject = admin.map(|admin| subject(&[admin], Some(rate)));
         if wanted.with_time || wanted.format != Format::Raw {
             raw = raw.with_time(wanted.hz, duration, cpu);
         }

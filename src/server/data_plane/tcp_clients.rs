@@ -8,6 +8,7 @@ use super::connections::{Connections, Entry, FIRST_CONNECTION, INDEX_BITS, Readi
 use super::drain::Drain;
 use crate::credentials::{Credentials, Incident};
 use crate::net::acceptor::{self, ACCEPTS_A_ROUND_MAX, Acceptor, BACKLOG, Shortage};
+use crate::net::arrival;
 use crate::system::descriptors::Port;
 use crate::system::random::new_nonce;
 use mio::event::Event;
@@ -227,6 +228,7 @@ impl TcpClients {
     ) -> Option<()> {
         let stream = &mut socket.stream;
         stream.set_nodelay(true).ok()?;
+        arrival::ask_for_times(stream);
         SockRef::from(&*stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER)).ok()?;
         let table = &mut *self.connections.table.write();
         let index = table.iter().position(Option::is_none).unwrap_or(table.len());

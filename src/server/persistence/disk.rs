@@ -517,6 +517,7 @@ impl Worker {
             self.plane.on_done(now, task, outcome);
             if was_fsync {
                 self.sheet.add_samples(Timer::Fsync, now.since(began), 1);
+                self.plane.note_fsync(now, now.since(began));
                 self.send_committed();
             }
         }

@@ -123,7 +123,9 @@ impl World {
             return self.push(self.now + PAUSE_POLL, Event::Session { index, reply });
         };
         let allowance = session.allowance;
-        reply.iter().for_each(|reply| connection.on_reply(now, reply, allowance).count(&process.outbox));
+        reply.iter().for_each(|reply| {
+            connection.on_reply(&process.node, now, reply, allowance).count(&process.outbox)
+        });
         process.outbox.set_bundling(Bundling::Bursts);
         let served = process.run(Handler::Request, move |node, outbox| {
             let context = Context { node, options: &options, connections: 1, allowance };

@@ -296,6 +296,7 @@ fn engine_config(plan: &GridPlan, cell: Cell, clients: usize, thread: usize) -> 
         fails_over: false,
         batch: 1,
         plain_sockets: None,
+        memcached_connections: None,
         ids: crate::load::IdKind::Course,
         seed: plan.seed ^ thread as u64,
         reply_bytes_max: MESSAGE_BYTES_MAX,

@@ -14,6 +14,7 @@ mod by_start;
 mod deadlines;
 mod engine;
 mod ids;
+mod memcached;
 pub mod phase;
 mod plan;
 mod ports;
@@ -24,14 +25,18 @@ mod sessions;
 mod sheet;
 mod slot;
 pub mod steady;
+mod transport;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use violet_client::{Key, Response, Status};
+use violet_client::wire::encode_request;
+use violet_client::wire::item::{self, Command, Expiry, Verb};
+use violet_client::{Format, Key, MessageId, Operation, Request, Response, Status, Value};
 
 pub use engine::run;
+pub use memcached::answers_memcached;
 pub use phase::{Observer, PhaseProgress, run_phase};
 pub use plan::{EngineConfig, Pace, PhasePlan, Plan, Work, course_policy, waits};
 pub use sessions::{IdKind, Sessions};
@@ -68,10 +73,51 @@ pub enum Ask {
         /// The key to remove.
         key: Key,
     },
+    /// An item command. [`Workload::next`] wrote its value and then its name to the buffer.
+    Item {
+        /// A get, set or remove.
+        verb: Verb,
+        /// The length of the value.
+        value_bytes: usize,
+        /// The number stored with the value.
+        version: i32,
+        /// The TTL of a set.
+        ttl_ms: u64,
+    },
     /// A WIPEOUT, which deletes all the server's keys.
     Wipeout,
     /// A liveness check: ISALIVE, or command 99 in the raw format.
     IsAlive,
+}
+
+impl Ask {
+    /// The course's operation, or `None` for an item command.
+    pub fn operation(self, format: Format, value: &[u8]) -> Option<Operation<'_>> {
+        Some(match self {
+            Self::Put { key, version } => Operation::Put { key, value: Value { bytes: value, version } },
+            Self::Get { key } => Operation::Get { key },
+            Self::Remove { key } => Operation::Remove { key },
+            Self::Wipeout => Operation::Wipeout,
+            Self::IsAlive if format == Format::Raw => Operation::Unknown(99),
+            Self::IsAlive => Operation::IsAlive,
+            Self::Item { .. } => return None,
+        })
+    }
+
+    /// Appends the request. Returns its command code and the length of its value.
+    #[inline]
+    fn encode(self, format: Format, id: MessageId, buffer: &[u8], out: &mut Vec<u8>) -> (u32, u32) {
+        if let Self::Item { verb, value_bytes, version, ttl_ms } = self {
+            let (bytes, name) = buffer.split_at(value_bytes);
+            let expiry = if verb == Verb::Set { Expiry::AfterMs(ttl_ms) } else { Expiry::Never };
+            Command { verb, name, value: Value { bytes, version }, expiry, ..Command::default() }
+                .encode(format, id, out);
+            return (item::COMMAND, value_bytes as u32);
+        }
+        let operation = self.operation(format, buffer).expect("it is no item command");
+        encode_request(&Request { format, id, operation }, out);
+        (operation.command(), buffer.len() as u32)
+    }
 }
 
 /// The outcome of a request.

@@ -5,13 +5,15 @@
 //! and verifies replies for the load engine ([`keys`]).
 
 pub mod dataset;
-pub mod keys;
+pub mod items;
+mod keys;
 pub mod ledger;
 mod mix;
 mod order;
 mod sizes;
 
-pub use keys::{Keys, Target};
+pub use items::{Items, name_suffix};
+pub use keys::{Keys, THREADS_MAX, Target};
 pub use ledger::{Fault, Faults};
 pub use mix::{Mix, OperationKind, Route};
 #[cfg(target_os = "linux")]

@@ -58,6 +58,7 @@ pub fn phase(rate: f64, good: u64, failed: u64) -> Phase {
         }],
         by_server: Vec::new(),
         seconds_by_start: Vec::new(),
+        histograms_by_start: Vec::new(),
         ends_with_keys: false,
         cut_short: None,
         odd: Oddities::default(),

@@ -15,6 +15,7 @@ pub mod faults;
 pub mod findings;
 pub mod packed;
 pub mod page;
+pub mod periods;
 pub mod reach;
 pub mod reports;
 pub mod result;

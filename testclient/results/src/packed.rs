@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{Serializer as _, V2DeflateSerializer};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,14 @@ impl Packed {
     /// Decompresses the histogram.
     pub fn open(&self) -> Latency {
         Latency::of_bytes(&self.0).expect("the bytes were looked at when they were read")
+    }
+
+    /// Compresses a histogram at a precision of 1%, which takes a fraction of the space.
+    pub fn coarse(Latency(fine): &Latency) -> Self {
+        let mut coarse =
+            Histogram::new_with_bounds(fine.low(), fine.high(), 2).expect("the bounds are in use");
+        coarse.add(fine).expect("the bounds are equal");
+        Self::from(&Latency(coarse))
     }
 
     /// Merges another histogram into this one.

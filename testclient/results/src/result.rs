@@ -173,6 +173,10 @@ pub struct Phase {
     /// Per-second statistics, with each outcome in the second in which its request was scheduled. Empty in older files.
     #[serde(default)]
     pub seconds_by_start: Vec<Second>,
+    /// The latencies of the reads and of the writes in each of `seconds_by_start`. Empty in older files, and for a load of over
+    /// [`HISTOGRAM_SECONDS_MAX`](crate::periods::HISTOGRAM_SECONDS_MAX).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub histograms_by_start: Vec<[Packed; 2]>,
     /// Statistics by the server to which requests were sent, in the order of [`RunResult::servers`].
     pub by_server: Vec<ServerShare>,
     /// Whether the phase ran until all keys were done, so that its duration is a measurement rather than a setting.

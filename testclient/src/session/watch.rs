@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use violet_client::wire::encode_request;
-use violet_client::{Format, MessageId, Operation, Refusal, Request, Value};
+use violet_client::{Format, MessageId, Operation, Refusal, Request};
 use violet_measure::access;
 
 pub use bad_reply::{Awaited, BadReply, is_mangled_as_text};
@@ -28,7 +28,7 @@ pub use probe::{Life, has_high_checksum, health_check, socket_for};
 use probe::{Probe, Target};
 use violet_measure::batch;
 use violet_measure::interrupt::Stop;
-use violet_measure::load::{Ask, Call, End, Unmatched};
+use violet_measure::load::{Call, End, Unmatched};
 use violet_measure::tally::Tally;
 
 /// Longer than any client of the course waits for a reply.
@@ -126,13 +126,8 @@ impl Watch {
 
     /// Records a call of the load engine.
     pub fn sent_call(&self, format: Format, call: Call, value: &[u8]) -> Ticket {
-        let operation = match call.ask {
-            Ask::Put { key, version } => Operation::Put { key, value: Value { bytes: value, version } },
-            Ask::Get { key } => Operation::Get { key },
-            Ask::Remove { key } => Operation::Remove { key },
-            Ask::Wipeout => Operation::Wipeout,
-            Ask::IsAlive => health_check(format),
-        };
+        let operation =
+            call.ask.operation(format, value).expect("a session sends only the course's commands");
         self.sent_operation(call.server, format, operation)
     }
 

@@ -251,7 +251,7 @@ pub enum Command {
     Recover(super::recover::RecoverArguments),
     /// Measure which keys are requested most
     Hot(HotArguments),
-    /// Stream slow requests until Ctrl-C
+    /// List the last slow requests with their causes, and then new ones until Ctrl-C
     Slow(SlowArguments),
     /// Trace the requests for a key across all members until Ctrl-C
     Follow {

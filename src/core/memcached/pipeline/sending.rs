@@ -6,6 +6,7 @@ use crate::cluster::link::SMALL_BYTES_MAX;
 use crate::cluster::link::retry::{PROCESSING_TIME, backoff};
 use crate::memcached::slot::{Request, Waiting};
 use crate::memcached::{BUSY, BufferAllowance, Context};
+use crate::node::Node;
 use crate::requests::Requests;
 use crate::requests::op::{Op, ReplyTo};
 use smallvec::SmallVec;
@@ -15,20 +16,21 @@ use violet_wire::batch::REQUESTS_MAX;
 
 impl Pipeline {
     /// Sends the requests that are new or due for a retry, and fails the commands that have used up their timeout.
-    /// Returns whether any command timed out.
+    /// Returns whether any command timed out. The new ones have waited for this node since `received_at`.
     pub(in crate::memcached) fn send_due(
         &mut self,
         context: &Context<'_>,
         requests: &Requests,
         turn: &mut Turn<'_>,
+        received_at: Instant,
     ) -> bool {
         let (timeout, allowance) = (context.options.timeout, context.allowance);
-        let timeouts = self.fail_overdue(turn.now, timeout);
+        let timeouts = self.fail_overdue(context.node, turn.now, timeout);
         turn.outbox.count_many(Metric::MemcachedTimeouts, timeouts);
         if self.has_unsent_reads {
             self.schedule_large_reads(turn.now, allowance);
         }
-        self.submit_due(requests, turn, timeout, allowance);
+        self.submit_due(requests, turn, timeout, allowance, received_at);
         self.emit_done();
         timeouts != 0
     }
@@ -39,6 +41,7 @@ impl Pipeline {
         turn: &mut Turn<'_>,
         timeout: Duration,
         allowance: BufferAllowance,
+        received_at: Instant,
     ) {
         let source = self.source();
         let mut ops = SmallVec::<[Op<'_>; REQUESTS_MAX]>::new();
@@ -88,7 +91,7 @@ impl Pipeline {
                         ops.push(op);
                     } else {
                         // A read group carries no large value, so it would only add a round trip.
-                        requests.submit(turn, (self.permission, &source), &[op]);
+                        requests.submit(turn, (self.permission, &source), &[op], received_at);
                     }
                 }
                 // A flush never overlaps another request of this connection.
@@ -100,17 +103,17 @@ impl Pipeline {
             waiting.retry_at = deadline.min(turn.now + (processing + waiting.network_time).max(backoff));
             waiting.tries += 1;
             if ops.len() == REQUESTS_MAX {
-                requests.submit(turn, (self.permission, &source), &ops);
+                requests.submit(turn, (self.permission, &source), &ops, received_at);
                 ops.clear();
             }
         }
         if !ops.is_empty() {
-            requests.submit(turn, (self.permission, &source), &ops);
+            requests.submit(turn, (self.permission, &source), &ops, received_at);
         }
     }
 
     /// Fails all requests of the commands that have used up `timeout`. Returns the number of those commands.
-    fn fail_overdue(&mut self, now: Instant, timeout: Duration) -> u64 {
+    fn fail_overdue(&mut self, node: &Node, now: Instant, timeout: Duration) -> u64 {
         let is_overdue = |it: &&Waiting| {
             it.retry_at <= now && it.started.is_some_and(|at| timeout <= it.budget.delay + now.since(at))
         };
@@ -121,6 +124,7 @@ impl Pipeline {
             };
             for index in 0..self.slots.len() {
                 if self.slots[index].waiting().is_some_and(|it| it.budget.command == budget.command) {
+                    self.report_slow(node, now, index, ", and timed out");
                     self.finish(index, refusal, &[]);
                 }
             }

@@ -119,6 +119,11 @@ impl Access {
         })
     }
 
+    /// The address behind a [`ReplyTo::Encrypted`], while its session lasts.
+    pub(crate) fn address_of_encrypted(&self, to: u64) -> Option<SocketAddr> {
+        self.windows.with_session(to >> u16::BITS, |session| SocketAddr::new(session.client.ip(), to as u16))
+    }
+
     /// Encrypts and sends the reply that `write` appends. If its session was evicted, the client's retry opens another.
     #[inline(never)]
     pub(crate) fn reply_encrypted(

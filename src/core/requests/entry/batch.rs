@@ -136,7 +136,7 @@ impl Requests {
         }
         turn.outbox.count_many(Metric::BatchedRequests, count.into());
         for op in &ops {
-            shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), received_at);
+            shared.note_received(turn, op, Some(&datagram.from), received_at);
         }
         let batch = Batch::new(token, *sender, overflow, count.into(), turn.outbox.reply_buffer());
         self.start(turn, (trust.permission, &datagram.from), &ops, received_at, Some(batch));

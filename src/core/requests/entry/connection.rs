@@ -6,13 +6,15 @@ use crate::cluster::link::retry::PROCESSING_TIME;
 use crate::cluster::{ClusterView, Turn};
 use crate::requests::access::Permission;
 use crate::requests::available::staging::Upcoming;
-use crate::requests::op::{LocalCommand, Op, ReplyTo, metric_of};
+use crate::requests::op::{LocalCommand, Op, ReplyTo, kind_of, metric_of};
 use crate::requests::shared::items::Outcome;
 use crate::requests::shared::queue_delay::TARGET;
+use crate::requests::shared::watch::Sample;
 use std::net::SocketAddr;
 use violet_base::config::BatchExecution;
 use violet_base::metrics::Metric;
 use violet_base::time::{Duration, Instant};
+use violet_wire::item::Verb;
 use violet_wire::{Key, MessageId, Status};
 
 impl Requests {
@@ -21,15 +23,24 @@ impl Requests {
     pub(crate) fn execute_alone<'a>(
         &self,
         turn: &mut Turn<'_>,
-        permission: Permission,
+        (permission, client): (Permission, &Option<SocketAddr>),
         local: LocalCommand<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Option<Outcome<'a>> {
         let outcome = self.protocol.execute_alone(turn, permission, local, scratch);
-        if self.shared.watch.is_on(turn.now) && outcome.is_some() {
-            self.shared.watch.sample(local.key, metric_of(local.command.verb));
+        if self.shared.watch.needs_attention(turn.now, local.received_at) && outcome.is_some() {
+            self.report_local(turn.now, *client, local);
         }
         outcome
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn report_local(&self, now: Instant, client: Option<SocketAddr>, local: LocalCommand<'_>) {
+        let LocalCommand { key, command, received_at, .. } = local;
+        let request = Sample { key, name: command.name, is_write: command.verb != Verb::Get, client };
+        let kind = kind_of(metric_of(command.verb));
+        self.shared.watch.on_request(now, now.since(received_at), (kind, None), request);
     }
 
     /// The outcome of a read whose item is to be touched next, if that is certain without asking any holder.
@@ -39,10 +50,16 @@ impl Requests {
     }
 
     /// Starts up to 64 operations in order. Like a datagram, each may be lost, so the caller retries them.
-    pub(crate) fn submit(&self, turn: &mut Turn<'_>, client: (Permission, &SocketAddr), ops: &[Op<'_>]) {
+    pub(crate) fn submit(
+        &self,
+        turn: &mut Turn<'_>,
+        client: (Permission, &SocketAddr),
+        ops: &[Op<'_>],
+        received_at: Instant,
+    ) {
         turn.outbox.count_many(Metric::InternalRequests, ops.len() as u64);
         for op in ops {
-            self.shared.note_received(turn, op, &op.client.reply_to, turn.now);
+            self.shared.note_received(turn, op, Some(client.1), received_at);
         }
         self.start(turn, client, ops, turn.now, None);
     }
@@ -91,7 +108,7 @@ impl Requests {
     /// would have to shed: a write for room on its first links, and the retry of a read for a reply that is arriving.
     pub(crate) fn delay_of(&self, turn: &Turn<'_>, op: &Op<'_>, since: Instant) -> Option<Duration> {
         let (view, flow) = (turn.view, |to: u16| &turn.view.member(to).peer.flow);
-        // TCP has no timestamps, but the commands in progress queue among the members' frames.
+        // The commands in progress queue among the members' frames.
         if self.shared.peer_queue.is_standing(turn.now) {
             return Some(PROCESSING_TIME);
         }
@@ -128,11 +145,16 @@ impl Requests {
     }
 
     /// Counts a command that another one's request will answer.
-    pub(crate) fn note_merged(&self, turn: &mut Turn<'_>, key: &Key) {
-        if self.shared.watch.is_on(turn.now) {
-            self.shared.watch.sample(key, Metric::RequestsPut);
+    pub(crate) fn note_merged(
+        &self,
+        turn: &mut Turn<'_>,
+        client: &Option<SocketAddr>,
+        local: LocalCommand<'_>,
+    ) {
+        if self.shared.watch.needs_attention(turn.now, local.received_at) {
+            self.report_local(turn.now, *client, local);
         }
-        turn.outbox.take_up(turn.now).count(Metric::RequestsPut);
+        turn.outbox.take_up(local.received_at).count(Metric::RequestsPut);
         [Metric::InternalRequests, Metric::Answered, Metric::MemcachedMerged]
             .into_iter()
             .for_each(|it| turn.outbox.count(it));

@@ -104,7 +104,7 @@ impl Requests {
                 turn.outbox.count(Metric::ShedDelay)
             }
             Decoded::Op(op) => {
-                shared.note_received(turn, op, &ReplyTo::Datagram(datagram.from), datagram.received_at);
+                shared.note_received(turn, op, Some(&datagram.from), datagram.received_at);
                 if matches!(op.action, Action::Item(ref command) if shared.item_bytes_max(&op.client) < command.value.bytes.len())
                 {
                     shared.answer_status(turn, &op.client, Status::InvalidValue);

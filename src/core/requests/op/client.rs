@@ -3,7 +3,6 @@
 //! Frames name a client by its socket address, so the other destinations are encoded in the discard prefix (100::/64,
 //! RFC 6666). Invariant: no request from an address in that prefix is accepted.
 
-use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 use violet_base::ids::{MemberId, OwnAddress, Token};
 use violet_wire::batch::{self, REQUESTS_MAX};
@@ -169,18 +168,6 @@ impl ReplyTo {
             ENCRYPTED_PORT => Self::Encrypted(id),
             port @ 1..CONNECTION_PORT if id != 0 => Self::BatchSlot { batch: id, place: port as u8 - 1 },
             _ => Self::Discard,
-        }
-    }
-}
-
-impl fmt::Display for ReplyTo {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Datagram(address) => address.fmt(f),
-            Self::Encrypted(_) => f.write_str("a client that encrypts"),
-            Self::BatchSlot { .. } => f.write_str("a batch"),
-            Self::Connection(_) => f.write_str("a memcached client"),
-            Self::Discard => f.write_str("this node"),
         }
     }
 }

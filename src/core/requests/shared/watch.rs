@@ -1,20 +1,24 @@
-//! Live diagnostics: hot keys (Space-Saving), a slow log, and a request trace for one key.
+//! Live diagnostics: the busiest keys and clients, the slow log, and a request trace for one key.
 //!
 //! Each watcher has its own buffers and a lease, which it renews every second. It needs the cluster key, because keys may contain
-//! personal data.
+//! personal data. The slow log also has a buffer of its own, with which each new watcher begins.
 //!
-//! Invariant: all buffers are bounded, and without a watcher a request costs one comparison.
+//! Invariant: all buffers are bounded, and without a watcher a prompt request costs one comparison.
 
-use crate::requests::op::{Action, ReplyTo};
+mod busiest;
+
+pub(crate) use busiest::Sample;
+
+use super::slow::{QUEUED, Slow};
+use busiest::{Busiest, SAMPLE_ONE_IN};
 use crossbeam_utils::CachePadded;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use violet_base::metrics::Metric;
 use violet_base::sorted::VecMap;
 use violet_base::sync::Mutex;
 use violet_base::time::{Duration, Instant};
-use violet_stats::watch::{Collected, HotKey, Question, Reply, SlowRequest, Step};
-use violet_wire::Key;
+use violet_stats::watch::{Collected, Question, Reply, Step};
+use violet_wire::{Key, MessageId};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The duration of the lease.
@@ -23,26 +27,48 @@ const LEASE_DURATION: Duration = Duration::from_secs(20);
 const WATCHERS_MAX: usize = 16;
 /// At the limit, a new watcher replaces one that has not polled for this long, and was probably killed.
 const IDLE: Duration = Duration::from_secs(5);
-/// One in this many requests is sampled for hot keys.
-const SAMPLE_ONE_IN: u64 = 8;
-/// Keys counted at a time. Any key with more than `1 / KEYS_MAX` of the samples is among them.
-const KEYS_MAX: usize = 256;
-/// Limits on each watcher's buffered slow requests and trace steps. The oldest are dropped.
-const SLOW_MAX: usize = 128;
+/// Limits on the buffered slow requests and trace steps. The oldest are dropped.
+const SLOW_MAX: usize = 256;
 const STEPS_MAX: usize = 1_024;
+/// The node keeps requests of at least this duration without a watcher.
+const KEPT_FROM: Duration = Duration::from_millis(10);
+/// The node keeps at most this many requests per [`BURST`], so that an overloaded node spends no time on its log.
+const BURST_REQUESTS_MAX: usize = 128;
+const BURST: Duration = Duration::from_millis(100);
 
 /// The watchers and their collected data.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Watch {
+    /// Requests of fewer nanoseconds need no attention. It is 0 while there is a watcher.
+    attention_from: AtomicU64,
     /// The end of the last lease, in nanoseconds. It is written under the lock.
     until: AtomicU64,
     /// Summaries of the subscriptions, which spare most requests the lock: a [bit](bit_of) for each traced key, and the lowest
-    /// threshold of a slow log in milliseconds.
+    /// threshold of a slow log in nanoseconds.
     traced: AtomicU64,
-    slow_from_ms: AtomicU64,
+    slow_from: AtomicU64,
+    /// The time until which no further slow request is kept, in nanoseconds.
+    full_until: AtomicU64,
     requests: CachePadded<AtomicU64>,
+    /// The last slow requests. A leaf lock.
+    kept: Mutex<VecDeque<Slow>>,
     /// A leaf lock. Text is formatted and serialized outside it, to keep critical sections short.
     watchers: Mutex<VecMap<Subscription, Watcher>>,
+}
+
+impl Default for Watch {
+    fn default() -> Self {
+        Self {
+            attention_from: nanos(KEPT_FROM).into(),
+            until: 0.into(),
+            traced: 0.into(),
+            slow_from: u64::MAX.into(),
+            full_until: 0.into(),
+            requests: CachePadded::default(),
+            kept: Mutex::default(),
+            watchers: Mutex::default(),
+        }
+    }
 }
 
 /// Identifies a watcher.
@@ -58,27 +84,11 @@ struct Subscription {
 #[derive(Debug, Default)]
 struct Watcher {
     polled_at: Instant,
-    hot: HotKeys,
+    busiest: Busiest,
     slow: VecDeque<Slow>,
     steps: VecDeque<(Instant, String)>,
     /// Slow requests and steps dropped since the last poll.
     dropped: u64,
-}
-
-#[derive(Clone, Debug, Default)]
-struct HotKeys {
-    /// Read and write samples per key. A new key evicts the rarest and inherits its count (Metwally et al., 2005).
-    keys: Vec<(Key, [u64; 2])>,
-    sampled: u64,
-}
-
-#[derive(Clone, Debug)]
-struct Slow {
-    at: Instant,
-    key: Key,
-    name: &'static str,
-    took: Duration,
-    how: String,
 }
 
 fn bit_of(key: &Key) -> u64 {
@@ -91,6 +101,39 @@ impl Watch {
         now.as_nanos() < self.until.load(Ordering::Relaxed)
     }
 
+    /// Whether a request that began at this time may be slow, or a watcher may want it.
+    #[inline]
+    pub(crate) fn needs_attention(&self, now: Instant, began: Instant) -> bool {
+        self.attention_from.load(Ordering::Relaxed) <= now.as_nanos().wrapping_sub(began.as_nanos())
+    }
+
+    /// Whether a request of this duration should be [logged](Self::log).
+    pub(crate) fn is_slow(&self, now: Instant, took: Duration) -> bool {
+        if !self.is_on(now) {
+            self.end_leases(now);
+        } else if self.slow_from.load(Ordering::Relaxed) <= nanos(took) {
+            return true;
+        }
+        self.keeps(now, took)
+    }
+
+    fn keeps(&self, now: Instant, took: Duration) -> bool {
+        KEPT_FROM <= took && self.full_until.load(Ordering::Relaxed) <= now.as_nanos()
+    }
+
+    /// Returns to the fast path after a watcher has vanished.
+    fn end_leases(&self, now: Instant) {
+        if self.attention_from.load(Ordering::Relaxed) == 0 {
+            let _watchers = self.watchers.lock();
+            self.update_attention(now);
+        }
+    }
+
+    /// The caller holds the lock of the watchers.
+    fn update_attention(&self, now: Instant) {
+        self.attention_from.store(if self.is_on(now) { 0 } else { nanos(KEPT_FROM) }, Ordering::Relaxed);
+    }
+
     /// Whether a watcher wants every step of this key's requests, which only the path of single requests reports.
     #[inline]
     pub(crate) fn traces(&self, now: Instant, key: &Key) -> bool {
@@ -100,8 +143,7 @@ impl Watch {
     #[cold]
     #[inline(never)]
     fn is_traced(&self, key: &Key) -> bool {
-        self.slow_from_ms.load(Ordering::Relaxed) == 0
-            || (self.may_be_traced(key) && self.watchers.lock().keys().any(|to| to.key == Some(*key)))
+        self.may_be_traced(key) && self.watchers.lock().keys().any(|to| to.key == Some(*key))
     }
 
     fn may_be_traced(&self, key: &Key) -> bool {
@@ -109,26 +151,31 @@ impl Watch {
         traced != 0 && traced & bit_of(key) != 0
     }
 
-    /// Counts a request for the hot keys.
+    /// Counts a request for the busiest keys and clients.
     #[cold]
     #[inline(never)]
-    pub(crate) fn sample(&self, key: &Key, kind: Metric) {
-        if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLE_ONE_IN) {
+    pub(crate) fn sample(&self, sample: Sample<'_>) {
+        // Steps of the golden ratio spread the samples evenly, and match no period of the load.
+        let position = self.requests.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        if position <= u64::MAX / SAMPLE_ONE_IN {
             let mut watchers = self.watchers.lock();
             for (_, watcher) in watchers.iter_mut().filter(|(to, _)| to.key.is_none() && to.over.is_none()) {
-                watcher.hot.sample(*key, usize::from(kind != Metric::RequestsGet));
+                watcher.busiest.add(sample);
             }
         }
     }
 
-    /// Renews a watcher's lease and returns its data, draining its slow log and trace.
+    /// Renews a watcher's lease and returns its data, draining its slow log and trace. `name_of` looks up a long name.
     #[must_use]
-    pub fn ask(&self, now: Instant, question: &Question) -> Reply {
+    pub fn ask(&self, now: Instant, question: &Question, name_of: &dyn Fn(&Key) -> Option<Vec<u8>>) -> Reply {
         let subscription = Subscription {
             id: question.watcher,
-            key: question.key.as_deref().and_then(from_hex).and_then(|key| Key::parse(&key).ok()),
-            over: question.over_ms.map(Duration::from_millis),
+            key: question.key.as_deref().and_then(key_from_hex),
+            over: question.threshold(),
         };
+        let past = subscription.over.filter(|_| question.fresh).map(|over| {
+            self.kept.lock().iter().filter(|slow| over <= slow.took).cloned().collect::<VecDeque<_>>()
+        });
         let mut watchers = self.watchers.lock();
         watchers.retain(|_, watcher| now < watcher.polled_at + LEASE_DURATION);
         let is_new = !watchers.contains_key(&subscription);
@@ -138,47 +185,56 @@ impl Watch {
         }
         let mut collected = watchers.remove(&subscription).unwrap_or_default();
         if question.fresh {
-            collected.hot = HotKeys::default();
+            (collected.busiest, collected.slow) = (Busiest::default(), past.unwrap_or_default());
         }
         if !question.stop {
             watchers.insert(
                 subscription,
-                Watcher { polled_at: now, hot: collected.hot.clone(), ..Watcher::default() },
+                Watcher { polled_at: now, busiest: collected.busiest.clone(), ..Watcher::default() },
             );
         }
         let traced = watchers.keys().filter_map(|to| to.key.as_ref()).fold(0, |bits, key| bits | bit_of(key));
         let slow_from = watchers.keys().filter_map(|to| to.over).min();
         self.traced.store(traced, Ordering::Relaxed);
-        self.slow_from_ms.store(slow_from.map_or(u64::MAX, |it| it.as_millis() as u64), Ordering::Relaxed);
+        self.slow_from.store(slow_from.map_or(u64::MAX, nanos), Ordering::Relaxed);
         let until = watchers.values().map(|watcher| (watcher.polled_at + LEASE_DURATION).as_nanos()).max();
         self.until.store(until.unwrap_or(0), Ordering::Relaxed);
+        self.update_attention(now);
         drop(watchers);
-        Reply::Collected(collected.report(is_new))
+        let mut report = collected.report(is_new);
+        // Only the last report of the counts is shown.
+        let hot = report.hot.iter_mut().filter(|_| question.stop).map(|it| (&it.key, &mut it.name));
+        for (key, name) in hot.chain(report.slow.iter_mut().map(|it| (&it.key, &mut it.name))) {
+            if name.is_empty() {
+                *name = to_hex(&key_from_hex(key).and_then(|key| name_of(&key)).unwrap_or_default());
+            }
+        }
+        Reply::Collected(report)
     }
 
-    /// Records the arrival of a client request.
+    /// Records that this node takes up a client's request. `kind` is a word such as "get".
     #[cold]
     #[inline(never)]
     pub(crate) fn on_request(
         &self,
         now: Instant,
-        waited: Duration,
-        key: &Key,
-        action: &Action<'_>,
-        from: &ReplyTo,
+        took: Duration,
+        (kind, id): (&'static str, Option<MessageId>),
+        request: Sample<'_>,
     ) {
-        self.sample(key, action.metric());
-        let name = match action.metric() {
-            Metric::RequestsGet => "get",
-            Metric::RequestsRemove => "remove",
-            _ if action.change().is_some() => "put",
-            _ => "question",
-        };
-        self.note_slow(now, key, name, waited, || "queued on this node".to_owned());
-        self.on_step(now, key, || format!("{name} asked by {from}, waited {:.3} ms", millis(waited)));
+        let client = || request.client.map_or_else(|| "this node".to_owned(), |it| it.to_string());
+        if self.is_slow(now, took) && request.client.is_some() {
+            let (key, name, how) = (Some(*request.key), request.name.into(), QUEUED.to_owned());
+            self.log(Slow { at: now, took, kind, id, key, name, client: client(), how, explained: took });
+        }
+        if self.is_on(now) {
+            self.sample(request);
+            let step = || format!("{kind} asked by {}, waited {:.3} ms", client(), millis(took));
+            self.on_step(now, request.key, step);
+        }
     }
 
-    /// Records a reply; `how` describes its sender.
+    /// Traces a reply; `how` describes its sender.
     #[cold]
     #[inline(never)]
     pub(crate) fn on_answered(
@@ -189,8 +245,9 @@ impl Watch {
         took: Duration,
         how: impl Fn() -> String,
     ) {
-        self.note_slow(now, key, name, took, &how);
-        self.on_step(now, key, || format!("{name} {} after {:.3} ms", how(), millis(took)));
+        if self.is_on(now) {
+            self.on_step(now, key, || format!("{name} {} after {:.3} ms", how(), millis(took)));
+        }
     }
 
     /// Adds a trace step if the key is followed.
@@ -204,24 +261,22 @@ impl Watch {
         self.publish(|to| to.key == Some(*key), step, |watcher| &mut watcher.steps, STEPS_MAX);
     }
 
-    fn note_slow(
-        &self,
-        at: Instant,
-        key: &Key,
-        name: &'static str,
-        took: Duration,
-        how: impl FnOnce() -> String,
-    ) {
-        if took.as_millis() < self.slow_from_ms.load(Ordering::Relaxed).into() {
-            return;
+    /// Adds a request that [is slow](Self::is_slow) to the log.
+    pub(crate) fn log(&self, slow: Slow) {
+        if self.is_on(slow.at) {
+            let wants = |to: &Subscription| to.over.is_some_and(|over| over <= slow.took);
+            self.publish(wants, || slow.clone(), |watcher| &mut watcher.slow, SLOW_MAX);
         }
-        let slow = || Slow { at, key: *key, name, took, how: how() };
-        self.publish(
-            |to| to.over.is_some_and(|over| over <= took),
-            slow,
-            |watcher| &mut watcher.slow,
-            SLOW_MAX,
-        );
+        if self.keeps(slow.at, slow.took) {
+            let kept = &mut *self.kept.lock();
+            if kept.len() == SLOW_MAX {
+                kept.pop_front();
+            }
+            kept.push_back(slow);
+            if let Some(first) = kept.len().checked_sub(BURST_REQUESTS_MAX) {
+                self.full_until.store((kept[first].at + BURST).as_nanos(), Ordering::Relaxed);
+            }
+        }
     }
 
     /// Appends an event to a queue of each watcher that wants it. A full queue drops its oldest event.
@@ -260,59 +315,32 @@ fn make_room(watchers: &mut VecMap<Subscription, Watcher>, now: Instant) -> bool
 impl Watcher {
     /// The answer to a poll. `is_new` tells a client that has polled before that its lease was lost.
     fn report(self, is_new: bool) -> Collected {
-        let hot = |(key, [reads, writes]): &(Key, [u64; 2])| HotKey {
-            key: to_hex(key.as_bytes()),
-            reads: reads * SAMPLE_ONE_IN,
-            writes: writes * SAMPLE_ONE_IN,
-        };
         let step = |(at, what): (Instant, String)| Step { at_us: at.as_nanos() / 1_000, what };
         Collected {
             dropped: self.dropped,
-            hot: self.hot.keys.iter().map(hot).collect(),
             new: is_new,
-            requests: self.hot.sampled * SAMPLE_ONE_IN,
             slow: self.slow.into_iter().map(Slow::report).collect(),
             steps: self.steps.into_iter().map(step).collect(),
+            ..self.busiest.report()
         }
     }
 }
 
-impl HotKeys {
-    fn sample(&mut self, key: Key, place: usize) {
-        self.sampled += 1;
-        if let Some((_, counts)) = self.keys.iter_mut().find(|(known, _)| *known == key) {
-            counts[place] += 1;
-            return;
-        }
-        let mut counts = [0; 2];
-        if self.keys.len() == KEYS_MAX {
-            let total = |(_, counts): &(Key, [u64; 2])| counts[0] + counts[1];
-            let least = (0..KEYS_MAX).min_by_key(|index| total(&self.keys[*index])).unwrap_or(0);
-            counts[place] = total(&self.keys.swap_remove(least));
-        }
-        counts[place] += 1;
-        self.keys.push((key, counts));
-    }
+fn nanos(duration: Duration) -> u64 {
+    duration.as_nanos().try_into().unwrap_or(u64::MAX)
 }
 
-impl Slow {
-    fn report(self) -> SlowRequest {
-        let (key, at_ms, took_ms) = (to_hex(self.key.as_bytes()), self.at.as_millis(), millis(self.took));
-        SlowRequest { at_ms, how: self.how, key, request: self.name.into(), took_ms }
-    }
-}
-
-fn millis(duration: Duration) -> f64 {
+pub(super) fn millis(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1e3
 }
 
-fn to_hex(bytes: &[u8]) -> String {
+pub(super) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn from_hex(text: &str) -> Option<Vec<u8>> {
+fn key_from_hex(text: &str) -> Option<Key> {
     let digit = |place: usize| text.get(place..place + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok());
-    (0..text.len()).step_by(2).map(digit).collect()
+    Key::parse(&(0..text.len()).step_by(2).map(digit).collect::<Option<Vec<_>>>()?).ok()
 }
 
 #[cfg(test)]
@@ -322,17 +350,56 @@ mod tests {
 
     /// Asks in JSON, as a client does. `None` if the question is malformed.
     fn ask(watch: &Watch, now: Instant, question: &Json) -> Option<Json> {
-        Some(json!(watch.ask(now, &Question::parse(question.to_string().as_bytes())?)))
+        Some(json!(watch.ask(now, &Question::parse(question.to_string().as_bytes())?, &|_| None)))
     }
 
     fn at(millis: u64) -> Instant {
         Instant::from_nanos(millis * 1_000_000)
     }
 
-    const CLIENT: ReplyTo = ReplyTo::Connection(1);
+    /// Takes up a read from a port, after this many milliseconds in the queue.
+    fn read(watch: &Watch, now: Instant, waited_ms: u64, name: &str, port: u16) {
+        let (key, client) =
+            (&violet_wire::item::key_of(name.as_bytes()).unwrap(), ([10, 0, 0, 1], port).into());
+        let request = Sample { key, name: name.as_bytes(), is_write: false, client: Some(client) };
+        watch.on_request(now, Duration::from_millis(waited_ms), ("get", None), request);
+    }
 
-    fn key_of(name: &str) -> Key {
-        Key::parse(name.as_bytes()).unwrap()
+    #[test]
+    fn slow_requests_are_kept_without_a_watcher_and_a_burst_is_cut() {
+        let (watch, name) = (Watch::default(), "n".repeat(50));
+        assert!(!watch.needs_attention(at(19), at(10)) && watch.needs_attention(at(20), at(10)));
+        [9, 10, 30].into_iter().for_each(|waited| read(&watch, at(100), waited, &name, 7));
+        let past = |over_us| {
+            let question = json!({ "watcher": 1, "fresh": true, "stop": true, "over_us": over_us });
+            ask(&watch, at(900), &question).unwrap()["slow"].as_array().unwrap().clone()
+        };
+        assert_eq!([1, 10_001].map(|over_us| past(over_us).len()), [2, 1]);
+        let expected = [json!(100), json!("10.0.0.1:7"), json!(to_hex(name.as_bytes())), json!(QUEUED)];
+        assert_eq!(["at_ms", "client", "name", "how"].map(|field| past(1)[0][field].clone()), expected);
+        (0..1_000).for_each(|_| read(&watch, at(500), 10, "k", 7));
+        assert_eq!(past(1).len(), 2 + BURST_REQUESTS_MAX);
+        (0..1_000).for_each(|_| read(&watch, at(600), 10, "k", 7));
+        assert_eq!((past(1).len(), &past(1)[0]["at_ms"]), (SLOW_MAX, &json!(500)));
+    }
+
+    #[test]
+    fn a_vanished_watcher_leaves_the_fast_path_open() {
+        let watch = Watch::default();
+        let _ = ask(&watch, at(1), &json!({ "watcher": 1 }));
+        assert!(watch.needs_attention(at(30_000), at(30_000)));
+        read(&watch, at(30_000), 0, "k", 7);
+        assert!(!watch.needs_attention(at(30_000), at(30_000)));
+    }
+
+    #[test]
+    fn clients_that_take_turns_are_counted_alike() {
+        let watch = Watch::default();
+        let _ = ask(&watch, at(1), &json!({ "watcher": 1 }));
+        (0..8_000).for_each(|round| read(&watch, at(2), 0, "k", round % 2));
+        let told = ask(&watch, at(3), &json!({ "watcher": 1 })).unwrap();
+        let thousands = |client: &Json| (client["reads"].as_u64().unwrap() + 500) / 1_000;
+        assert_eq!(Vec::from_iter(told["clients"].as_array().unwrap().iter().map(thousands)), [8, 4, 4]);
     }
 
     #[test]
@@ -341,13 +408,14 @@ mod tests {
         let _ = ask(&watch, at(1), &json!({ "watcher": 1, "fresh": true }));
         for round in 0..40_000 {
             let key = if round % 3 == 0 { "hot".to_owned() } else { format!("k{}", round % 9_973) };
-            watch.on_request(at(2), Duration::ZERO, &key_of(&key), &Action::Get, &CLIENT);
+            read(&watch, at(2), 0, &key, 7);
         }
         let told = ask(&watch, at(3), &json!({ "watcher": 1 })).unwrap();
         let reads = |key: &Json| key["reads"].as_u64().expect("a number");
         let hottest = told["hot"].as_array().expect("a list").iter().max_by_key(|key| reads(key));
         let hottest = hottest.expect("some");
-        assert_eq!((&hottest["key"], &told["requests"]), (&to_hex(b"hot").into(), &40_000.into()));
+        assert_eq!(hottest["key"], to_hex(b"hot"));
+        assert!(told["requests"].as_u64().unwrap().abs_diff(40_000) < 100, "{}", told["requests"]);
         assert!((12_000..15_000).contains(&reads(hottest)), "{hottest}");
     }
 
@@ -360,7 +428,7 @@ mod tests {
         assert!(watch.is_on(at(10_000)) && !watch.is_on(at(30_000)));
         let key = Key::parse(b"k").expect("short enough");
         watch.on_answered(at(2), &key, "put", Duration::from_millis(7), || "by n1".to_owned());
-        watch.on_answered(at(2), &key, "put", Duration::from_millis(1), || "by n1".to_owned());
+        [7, 1].into_iter().for_each(|waited| read(&watch, at(2), waited, "k", 7));
         let told = ask(&watch, at(3), &question).unwrap();
         assert_eq!(told["slow"].as_array().map(Vec::len), Some(1), "{told}");
         assert_eq!(told["steps"][0]["what"], "put by n1 after 7.000 ms");
@@ -369,10 +437,10 @@ mod tests {
 
     #[test]
     fn excess_slow_requests_and_steps_drop_the_oldest() {
-        let (watch, key) = (Watch::default(), Key::parse(b"k").unwrap());
+        let watch = Watch::default();
         let question = json!({ "watcher": 1, "over_ms": 0, "key": to_hex(b"k") });
         let _ = ask(&watch, at(0), &question);
-        (0..2_000).for_each(|time| watch.on_answered(at(time), &key, "put", Duration::ZERO, String::new));
+        (0..2_000).for_each(|time| read(&watch, at(time), 0, "k", 7));
         let answer = ask(&watch, at(2_000), &question).unwrap();
         assert_eq!(
             ["slow", "steps"].map(|list| answer[list].as_array().unwrap().len()),
@@ -402,7 +470,7 @@ mod tests {
         };
         questions.iter().for_each(|question| _ = poll(question));
         for (key, millis) in [("a", 0), ("a", 5), ("b", 10)] {
-            watch.on_request(at(1), Duration::from_millis(millis), &key_of(key), &Action::Get, &CLIENT);
+            read(&watch, at(1), millis, key, 7);
         }
         assert_eq!(poll(&json!({ "watcher": 5, "fresh": true })), [0; 3]);
         let (a, b, hot) = ([2, 0, 0], [1, 0, 0], [0, 0, 1]);

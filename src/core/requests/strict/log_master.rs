@@ -14,6 +14,7 @@ use super::register::Consensus;
 use crate::cluster::{ClusterView, Member, Turn};
 use crate::requests::shared::commit::Evidence;
 use crate::requests::shared::deadline::Deadline;
+use crate::requests::shared::slow::{Finished, waited_for_sender};
 use crate::requests::shared::{self, RequestContext};
 use std::sync::Arc;
 use violet_base::ids::MemberId;
@@ -202,6 +203,18 @@ impl LogMaster {
         for Reply { client, status, value, received_at } in replies {
             if received_at != Instant::ZERO {
                 turn.outbox.time(if client.mutates { Timer::Commit } else { Timer::RemoteRead }, received_at);
+                if self.shared.watch.needs_attention(turn.now, received_at) {
+                    let (kind, began) = (if client.mutates { "put" } else { "get" }, received_at);
+                    let request = Finished {
+                        client: &client,
+                        key: None,
+                        kind,
+                        began,
+                        asked_at: None,
+                        held: Duration::ZERO,
+                    };
+                    self.shared.note_finished(turn, request, &|| waited_for_sender(turn, "backup node"));
+                }
             }
             match client.mutates.then(|| self.shared.commit(turn, Evidence::AtTail(status))).flatten() {
                 Some(committed) => self.shared.acknowledge_into(

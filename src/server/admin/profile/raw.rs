@@ -27,6 +27,8 @@ const OBJECTS_MAX: usize = 256;
 /// The samples of one profile.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Raw {
+    /// What was profiled, for the title of a flame graph. It is not part of the text.
+    pub subject: Option<String>,
     omitted: u64,
     pub(super) time: Option<Time>,
     pub(super) objects: Vec<Object>,
@@ -90,7 +92,7 @@ impl Raw {
             indexes.push(nodes.len());
             nodes.push(Node { samples: if is_omitted { 0 } else { node.samples }, place });
         }
-        Self { omitted, time: None, objects: map.objects, nodes }
+        Self { subject: None, omitted, time: None, objects: map.objects, nodes }
     }
 
     /// Adds the time of a profile at `hz`, during which the process used this much `cpu`. If there are clearly fewer samples
@@ -112,7 +114,7 @@ impl Raw {
         if lines.next() != Some(FIRST_LINE) {
             return Err(RawError::Unknown);
         }
-        let mut raw = Self { omitted: 0, time: None, objects: Vec::new(), nodes: Vec::new() };
+        let mut raw = Self { subject: None, omitted: 0, time: None, objects: Vec::new(), nodes: Vec::new() };
         let mut depths = Vec::new();
         for (number, line) in (2..).zip(lines) {
             raw.parse_line(line, &mut depths).ok_or(RawError::Line(number))?;

@@ -6,6 +6,7 @@ use super::symbols::{Symbols, symbol};
 use super::{Format, Profile};
 use pprof::{Frames, Report, flamegraph};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -93,9 +94,17 @@ fn render_with(raw: &Raw, format: Format, symbols: &[Symbols]) -> Result<Profile
         super::pprof_format::encode(&stacks, raw.time)
     } else {
         let detail = if symbols[PROGRAM].has_inlined { "" } else { ", without inlined functions" };
-        flame_graph(&stacks, format!("Violet: {} samples{detail}", raw.samples()), warning.clone())?
+        let subject = raw.subject.as_ref().map(|subject| format!(" on {subject}")).unwrap_or_default();
+        flame_graph(&stacks, format!("Violet{subject}: {} samples{detail}", raw.samples()), warning.clone())?
     };
     Ok(Profile { format, body, warning })
+}
+
+/// Describes the nodes and their load, for [`Raw::subject`].
+#[must_use]
+pub fn subject(nodes: &[SocketAddr], requests_per_second: Option<f64>) -> String {
+    let nodes = if let [node] = nodes { node.to_string() } else { format!("{} nodes", nodes.len()) };
+    nodes + &requests_per_second.map(|rate| format!(" at {rate:.0} requests/s")).unwrap_or_default()
 }
 
 /// Builds a profile's symbolized stacks. Also returns how many samples were not unwound to the start of their thread.

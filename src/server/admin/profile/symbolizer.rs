@@ -75,6 +75,7 @@ impl Symbolizer {
             let mut command = Command::new(own_program());
             command.arg0("violet").args(["profile", "--input=-", "--format", format.name()]);
             command.arg(format!("--{CHILD_FLAG}={debug_bytes}")).env_remove("RUST_BACKTRACE");
+            command.args(raw.subject.as_ref().map(|subject| format!("--subject={subject}")));
             let limits = Limits { rss_bytes: CHILD_BYTES_MIN + debug_bytes, time: CHILD_TIME_MAX };
             run(&mut command, input.as_bytes(), limits, &is_stopping)
         };

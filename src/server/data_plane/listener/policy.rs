@@ -4,6 +4,8 @@ use violet_base::config::{Config, OrAuto, Switch};
 
 /// Below this a batch is not worth waking a worker for.
 pub(crate) const INLINE_BATCH: usize = 16;
+/// The work of waiting connections, in single requests, above which the only worker is woken to share it.
+const CONNECTIONS_BACKLOG: usize = 128;
 /// With fewer workers, the listener's core is worth more as one of them than as their dispatcher.
 const POOL_WORKERS_MIN: usize = 3;
 
@@ -44,6 +46,16 @@ impl Policy {
         }
     }
 
+    /// The most work of waiting connections that the listener does alone. On one core it has no limit, because the
+    /// connections of a worker would wait for whole time slices.
+    pub(crate) fn connections_inline_max(&self) -> usize {
+        if self.hands_off_only_backlog {
+            self.inline_batch.max(CONNECTIONS_BACKLOG)
+        } else {
+            self.inline_batch
+        }
+    }
+
     /// Whether workers fetch any input themselves.
     pub(crate) fn workers_fetch(&self) -> bool {
         self.is_pool || self.workers_receive
@@ -61,5 +73,12 @@ mod tests {
         };
         assert!(hands_off(3, OrAuto::Auto, 4) && !hands_off(2, OrAuto::Auto, 4));
         assert!(!hands_off(3, OrAuto::Number(16), 4) && !hands_off(3, OrAuto::Auto, 1));
+    }
+
+    #[test]
+    fn one_core_hands_off_no_connection() {
+        let config = Config { workers: 1, ..Config::default() };
+        let limits = [1, 2].map(|cores| Policy::new(&config, cores).connections_inline_max());
+        assert_eq!(limits, [usize::MAX, CONNECTIONS_BACKLOG]);
     }
 }

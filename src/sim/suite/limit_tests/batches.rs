@@ -283,6 +283,10 @@ fn watchers_see_grouped_writes_and_only_a_followed_key_runs_alone() {
     cluster.deliver(cluster.0.hosts[0].address, sent);
     assert_eq!([Metric::GroupedRequests, Metric::UngroupedKey].map(|it| cluster.count(0, it)), [63, 1]);
     let [hot, slow, steps] = poll();
-    assert!(hot.contains(r#""requests":64"#), "{hot}");
-    assert_eq!([slow, steps].map(|it| it.matches("answered by").count()), [64, 1]);
+    assert_eq!(hot.matches(r#""key""#).count(), 8, "{hot}");
+    assert_eq!(
+        [slow.matches("waited for ").count(), steps.matches("answered by").count()],
+        [64, 1],
+        "{slow}"
+    );
 }

@@ -65,7 +65,7 @@ fn input_is_discarded_for_a_limited_time_after_the_last_reply() {
     let allowance = BufferAllowance::Ample;
     let context = Context { node: &process.node, options: &options, connections: 1, allowance };
     let advance = |connection: &mut Connection, now| {
-        connection.advance(&context, now, &mut Outbox::new(process.metrics.sheet()), &mut Vec::new())
+        connection.advance(&context, now, &mut Outbox::new(process.metrics.sheet()), &mut Vec::new());
     };
     for client_closes in [false, true] {
         let mut connection = unanswered(&world, &text("mn; get a; set b 0 0 500000")).0;

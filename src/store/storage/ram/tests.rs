@@ -174,12 +174,12 @@ fn wiping_and_sweeping_give_the_memory_back() {
     (0..1_000).for_each(|number| assert_ne!(remove(&engine, number, 2), Written::NoSpace));
     put(&engine, 0, 3, b"back");
     assert_eq!((engine.usage().keys, engine.usage().tombstones), (1_001, 999));
-    engine.sweep(2);
+    engine.sweep(2, usize::MAX);
     assert_eq!(engine.usage().tombstones, 999, "none is older than 2");
-    engine.sweep(3);
+    engine.sweep(3, usize::MAX);
     assert_eq!(engine.usage().tombstones, 999, "nothing is agreed");
     agree_on_all(&engine, 2);
-    (0..1_000 / SWEEP_MAX + 1).for_each(|_| _ = engine.sweep(3));
+    (0..1_000 / SWEEP_MAX + 1).for_each(|_| _ = engine.sweep(3, usize::MAX));
     assert_eq!((engine.usage().keys, engine.usage().tombstones), (1_001, 0));
     assert_eq!(get(&engine, 0).as_deref(), Some(&b"back"[..]));
     assert_eq!(budget.used_bytes(), engine.usage().held_bytes);

@@ -266,9 +266,9 @@ impl Engine for Tiered {
         at_limit((0, pinned_bytes)).min(at_limit((1, log_bytes))) as usize + index_bytes
     }
 
-    fn sweep(&self, older_than: u64) -> usize {
+    fn sweep(&self, older_than: u64, count_max: usize) -> usize {
         self.yield_memory();
-        self.ram.sweep(older_than)
+        self.ram.sweep(older_than, count_max)
     }
 
     /// Records carry no epoch here; see [`Tiered::relog`].

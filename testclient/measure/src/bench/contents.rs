@@ -7,6 +7,7 @@
 //! value is the *newest* one; the conformance stages and the fault scenarios judge that.
 
 use crate::values::Random;
+use crate::workload::name_suffix;
 
 /// Bytes of every key.
 pub const KEY_BYTES: usize = 32;
@@ -15,9 +16,6 @@ pub const HEAD_BYTES: usize = 8;
 
 /// Set in the index of a key that is never written.
 pub const ABSENT: u32 = 1 << 31;
-/// An item's name is its key and 8 to 28 bytes of this.
-const NAME_SUFFIX: &[u8; 28] = b":profile:settings:appearance";
-const NAME_SUFFIX_BYTES_MIN: usize = 8;
 /// Longer than a benchmark, so that no item expires.
 const TTL_SECONDS: u32 = 3_600;
 /// The shortest value of [`Shape::MixedItems`].
@@ -87,8 +85,7 @@ impl Contents {
         if self.shape == Shape::Plain {
             return &[];
         }
-        let choices = NAME_SUFFIX.len() - NAME_SUFFIX_BYTES_MIN + 1;
-        &NAME_SUFFIX[..NAME_SUFFIX_BYTES_MIN + index as usize % choices]
+        name_suffix(index.into())
     }
 
     /// Appends the name of a key.

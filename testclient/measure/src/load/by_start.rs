@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use violet_results::packed::Packed;
+use violet_results::periods::HISTOGRAM_SECONDS_MAX;
 use violet_results::result::Second;
 
 use super::Verdict;
@@ -17,6 +19,8 @@ const OPEN_SECONDS_MAX: u64 = 60;
 #[derive(Default)]
 pub struct ByStart {
     seconds: Vec<Second>,
+    /// Those of the closed seconds.
+    histograms: Vec<[Packed; 2]>,
     latencies: BTreeMap<u64, Latencies>,
 }
 
@@ -50,10 +54,11 @@ impl ByStart {
         }
     }
 
-    /// All seconds in order.
-    pub fn seconds(mut self) -> Vec<Second> {
+    /// All seconds in order, and their histograms unless there are too many.
+    pub fn seconds(mut self) -> (Vec<Second>, Vec<[Packed; 2]>) {
         self.close_before(u64::MAX);
-        self.seconds
+        let is_complete = self.histograms.len() == self.seconds.len();
+        (self.seconds, if is_complete { self.histograms } else { Vec::new() })
     }
 
     fn second(&mut self, at: u64) -> (&mut Second, Option<&mut Latencies>) {
@@ -70,6 +75,9 @@ impl ByStart {
         for (at, latency) in std::mem::replace(&mut self.latencies, open) {
             let second = &mut self.seconds[at as usize];
             *second = latency.reduced(*second);
+            if self.histograms.len() < HISTOGRAM_SECONDS_MAX {
+                self.histograms.push(latency.packed());
+            }
         }
     }
 }
@@ -95,7 +103,7 @@ mod tests {
             account.add(sheet);
         }
         assert_eq!(account.latencies.len() as u64, OPEN_SECONDS_MAX + 1);
-        let [first, second, ..] = account.seconds()[..] else { panic!("too few") };
+        let [first, second, ..] = account.seconds().0[..] else { panic!("too few") };
         assert!((first.timed_out, first.good) == (3, 0) && 1_000.0 <= first.p50_ms, "{first:?}");
         assert_eq!((second.timed_out, second.good, second.max_ms.round()), (0, 1, 5.0));
     }

@@ -23,18 +23,19 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::time::{Duration, Instant};
 
-use violet_client::wire::encode_request;
-use violet_client::{Format, MessageId, Operation, Request, Response, Status, Value};
+use violet_client::wire::item::Verb;
+use violet_client::{MessageId, Response, Status};
 
 use self::failover::Failover;
 use super::deadlines::{Deadlines, Waiting};
 use super::ids::Ids;
-use super::ports::{BATCH, Leaving, Ports};
+use super::ports::{BATCH, Leaving};
 use super::punctual::{ProcessorTime, minimize_timer_slack};
 use super::sent_batches::SentBatches;
 use super::sessions::{IdKind, Sessions};
 use super::sheet::{REPORT_INTERVAL, Sheet};
 use super::slot::{Fate, Slot, State};
+use super::transport::Transport;
 use super::{Ask, End, EngineConfig, NEVER, Nanos, Pace, Plan, Signals, Workload, nanos};
 use crate::raw_datagram;
 use crate::tally::{Kind, Tally};
@@ -122,10 +123,7 @@ pub(super) fn run_engine(
         Pace::Closed { clients, .. } => clients.div_ceil(SOCKET_CLIENTS_MAX).clamp(1, SOCKETS_MAX),
         Pace::Open { .. } => config.plain_sockets.unwrap_or(SOCKETS_OPEN),
     };
-    let mut ports = Ports::open(sockets, &config.servers, config.reply_bytes_max)?;
-    if config.plain_sockets.is_some() {
-        ports.disable_gso();
-    }
+    let mut ports = Transport::open(sockets, config)?;
     minimize_timer_slack();
     Engine::new(config, workload, signals, submit_stats, &ports).run(&mut ports)
 }
@@ -136,10 +134,10 @@ impl<'a> Engine<'a> {
         workload: &'a mut dyn Workload,
         signals: &'a Signals,
         submit_stats: &'a mut dyn FnMut(Sheet),
-        ports: &Ports,
+        ports: &Transport,
     ) -> Self {
         let mut tally = Tally { threads: 1, batch: config.batch, ..Tally::new(config.servers.len()) };
-        tally.receive_buffer_bytes = Some(ports.receive_buffer_bytes());
+        tally.receive_buffer_bytes = ports.receive_buffer_bytes();
         let counts_from = nanos(config.warm_up);
         Self {
             config,
@@ -178,7 +176,7 @@ impl<'a> Engine<'a> {
         }
     }
 
-    fn run(mut self, ports: &mut Ports) -> io::Result<Tally> {
+    fn run(mut self, ports: &mut Transport) -> io::Result<Tally> {
         self.begin(ports);
         let mut now = self.now();
         while 0 < self.in_flight || self.has_more() {
@@ -217,7 +215,7 @@ impl<'a> Engine<'a> {
     }
 
     /// Starts all clients of a closed loop.
-    fn begin(&mut self, ports: &mut Ports) {
+    fn begin(&mut self, ports: &mut Transport) {
         let now = self.now();
         if self.counts_from == 0 {
             self.processor.start();
@@ -234,7 +232,7 @@ impl<'a> Engine<'a> {
     }
 
     /// Receives and handles one batch from every socket. Returns the number of datagrams.
-    fn receive(&mut self, ports: &mut Ports) -> io::Result<usize> {
+    fn receive(&mut self, ports: &mut Transport) -> io::Result<usize> {
         let mut count = 0;
         for port in 0..ports.count() {
             let received = ports.receive(port)?;
@@ -245,12 +243,10 @@ impl<'a> Engine<'a> {
             // One clock reading serves the whole batch, since all its datagrams have already arrived.
             let now = self.now();
             self.report_if_due(now);
-            for (datagram, from) in ports.datagrams() {
-                match self.sent_batches {
-                    None => self.on_datagram(datagram, from, now),
-                    Some(_) => self.on_batch_reply(datagram, from, now),
-                }
-            }
+            ports.for_each_datagram(|datagram, from| match self.sent_batches {
+                None => self.on_datagram(datagram, from, now),
+                Some(_) => self.on_batch_reply(datagram, from, now),
+            });
             self.flush(ports);
         }
         Ok(count)
@@ -258,7 +254,7 @@ impl<'a> Engine<'a> {
 
     /// Retries or times out expired requests, and wakes clients whose think time or overload backoff is over. Returns
     /// the number of timers handled.
-    fn on_time(&mut self, now: Nanos, ports: &mut Ports) -> usize {
+    fn on_time(&mut self, now: Nanos, ports: &mut Transport) -> usize {
         let mut count = 0;
         loop {
             let slots = &self.slots;
@@ -299,7 +295,7 @@ impl<'a> Engine<'a> {
     }
 
     /// Starts up to [`Self::starts_max`] due requests of an open loop. Returns their number, including skipped ones.
-    fn start_due(&mut self, ports: &mut Ports) -> usize {
+    fn start_due(&mut self, ports: &mut Transport) -> usize {
         let now = self.now();
         if !self.is_open {
             return 0;
@@ -357,25 +353,12 @@ impl<'a> Engine<'a> {
         self.value.clear();
         let Some(call) = self.workload.next(index, &mut self.value) else { return false };
         let id = self.next_id(index);
-        let operation = match call.ask {
-            Ask::Put { key, version } => Operation::Put { key, value: Value { bytes: &self.value, version } },
-            Ask::Get { key } => Operation::Get { key },
-            Ask::Remove { key } => Operation::Remove { key },
-            Ask::Wipeout => Operation::Wipeout,
-            Ask::IsAlive => match self.config.format {
-                Format::Raw => Operation::Unknown(99),
-                Format::Protobuf => Operation::IsAlive,
-            },
-        };
-        let format = self.config.format;
-        let slot = &mut self.slots[index];
-        slot.server = call.server as u32;
-        slot.command = operation.command();
-        slot.kind = kind_of(&call.ask);
-        slot.value_bytes = self.value.len() as u32;
-        slot.restarts = 0;
+        let (format, slot) = (self.config.format, &mut self.slots[index]);
         slot.datagram.clear();
-        encode_request(&Request { format, id, operation }, &mut slot.datagram);
+        (slot.command, slot.value_bytes) = call.ask.encode(format, id, &self.value, &mut slot.datagram);
+        slot.server = call.server as u32;
+        slot.kind = kind_of(&call.ask);
+        slot.restarts = 0;
         self.enter(index, due);
         true
     }
@@ -443,14 +426,14 @@ impl<'a> Engine<'a> {
         change(&mut self.tally.servers[slot.first_server as usize].counts);
     }
 
-    fn flush_full(&mut self, port: usize, ports: &mut Ports) {
+    fn flush_full(&mut self, port: usize, ports: &mut Transport) {
         // With batching, requests are sorted into datagrams first, so the queue is flushed only when it is complete.
         if BATCH <= self.leaving[port].len() && self.sent_batches.is_none() {
             self.flush_port(port, ports);
         }
     }
 
-    fn flush(&mut self, ports: &mut Ports) {
+    fn flush(&mut self, ports: &mut Transport) {
         for port in 0..self.leaving.len() {
             if !self.leaving[port].is_empty() {
                 self.flush_port(port, ports);
@@ -459,7 +442,7 @@ impl<'a> Engine<'a> {
     }
 
     /// Sends the requests queued for one socket.
-    fn flush_port(&mut self, port: usize, ports: &mut Ports) {
+    fn flush_port(&mut self, port: usize, ports: &mut Transport) {
         if self.sent_batches.is_some() {
             return self.flush_batched(port, ports);
         }
@@ -513,7 +496,7 @@ impl<'a> Engine<'a> {
 
     /// Sleeps until a datagram arrives or the next timer is due. Returns the time spent busy-waiting: if it cannot sleep,
     /// that is the whole iteration since `polled_from`, which found no work.
-    fn rest(&mut self, polled_from: Nanos, now: Nanos, ports: &mut Ports) -> io::Result<Nanos> {
+    fn rest(&mut self, polled_from: Nanos, now: Nanos, ports: &mut Transport) -> io::Result<Nanos> {
         let mut next = self.deadlines.next().min(self.sheet_ends);
         next = next.min(self.resting.front().map_or(NEVER, |&(at, _)| at));
         next = next.min(self.paused.peek().map_or(NEVER, |&Reverse((at, _))| at));
@@ -536,10 +519,10 @@ impl<'a> Engine<'a> {
 
 fn kind_of(ask: &Ask) -> Kind {
     match ask {
-        Ask::Put { .. } => Kind::Put,
-        Ask::Get { .. } => Kind::Get,
-        Ask::Remove { .. } => Kind::Remove,
-        Ask::Wipeout | Ask::IsAlive => Kind::Other,
+        Ask::Put { .. } | Ask::Item { verb: Verb::Set, .. } => Kind::Put,
+        Ask::Get { .. } | Ask::Item { verb: Verb::Get, .. } => Kind::Get,
+        Ask::Remove { .. } | Ask::Item { verb: Verb::Remove, .. } => Kind::Remove,
+        Ask::Item { .. } | Ask::Wipeout | Ask::IsAlive => Kind::Other,
     }
 }
 
@@ -551,8 +534,8 @@ mod tests {
     use std::net::{SocketAddr, UdpSocket as StdSocket};
     use std::thread;
     use violet_cli_support::signals::uninterrupted;
-    use violet_client::Key;
     use violet_client::wire::{Accept, decode_request, encode_response};
+    use violet_client::{Format, Key};
     use violet_results::result::Arrivals;
 
     /// Gets a few keys, one after the other.
@@ -653,6 +636,7 @@ mod tests {
             fails_over: false,
             batch: 1,
             plain_sockets: None,
+            memcached_connections: None,
             ids: IdKind::Course,
             seed: 0,
             reply_bytes_max: 1_000,
@@ -662,7 +646,7 @@ mod tests {
     #[test]
     fn polling_for_a_due_request_is_idle_time() {
         let config = open_loop(&StdSocket::bind("127.0.0.1:0").unwrap());
-        let mut ports = Ports::open(1, &config.servers, config.reply_bytes_max).unwrap();
+        let mut ports = Transport::open(1, &config).unwrap();
         let (mut workload, signals, mut discard) = (Sleeps(true), Signals::default(), |_| {});
         let mut engine = Engine::new(&config, &mut workload, &signals, &mut discard, &ports);
         let mut idle = |polled| engine.rest(REPORT_INTERVAL - polled, REPORT_INTERVAL, &mut ports).unwrap();
@@ -757,6 +741,7 @@ mod tests {
             fails_over: false,
             batch: 1,
             plain_sockets: None,
+            memcached_connections: None,
             ids: IdKind::Course,
             seed: 0,
             reply_bytes_max: 1_000,

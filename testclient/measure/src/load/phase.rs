@@ -32,6 +32,7 @@ use super::{Signals, Workload};
 use crate::machine;
 use crate::tally::Tally;
 use crate::workload::Keys;
+use violet_results::packed::Packed;
 use violet_results::result::{Generator, InWindow, Latency, Loop, Phase, Second};
 use violet_results::words;
 
@@ -105,6 +106,10 @@ pub fn run_phase_counted(
         bytes => batch::BYTES_MAX.min(plan.batch * (batch::REPLY_HEAD_BYTES + bytes)) + REPLY_HEAD_BYTES,
     };
     let run_started = keys.run_started;
+    let memcached_connections = keys.items().and_then(|items| items.memcached_connections);
+    let waits = plan.waits_ms.iter().map(|&ms| Duration::from_millis(ms));
+    // TCP retransmits by itself.
+    let waits = if memcached_connections.is_some() { vec![waits.sum()] } else { waits.collect() };
     let (mut loads, seed) = keys.begin_phase(plan)?;
     let window = (0.0 < plan.seconds).then(|| Duration::from_secs_f64(plan.seconds));
     let threads = match timing {
@@ -124,7 +129,7 @@ pub fn run_phase_counted(
             servers: target.servers.clone(),
             others: target.others.clone(),
             format: target.format,
-            waits: plan.waits_ms.iter().map(|&ms| Duration::from_millis(ms)).collect(),
+            waits: waits.clone(),
             pace: match timing {
                 Loop::Open { rate, arrivals } => Pace::Open {
                     schedule: Schedule::new(arrivals, rate, seed, thread, threads),
@@ -142,6 +147,7 @@ pub fn run_phase_counted(
             fails_over: plan.failover,
             batch: plan.batch,
             plain_sockets: None,
+            memcached_connections,
             ids: plan.ids,
             seed: seed ^ thread as u64,
             reply_bytes_max,
@@ -165,6 +171,8 @@ pub struct Ran {
     pub seconds: Vec<Second>,
     /// Per-second statistics, with outcomes attributed by the request's scheduled start.
     pub seconds_by_start: Vec<Second>,
+    /// Their histograms.
+    pub histograms_by_start: Vec<[Packed; 2]>,
     /// The mean number of CPUs that this process used, including the warm-up.
     pub processor_share: Option<f64>,
 }
@@ -209,8 +217,8 @@ pub fn run_threads<W: Workload + Send>(
     })?;
     let used = machine::processor_seconds().zip(processor_before).map(|(after, before)| after - before);
     let processor_share = used.map(|used| used / started.elapsed().as_secs_f64());
-    let seconds_by_start = std::mem::take(&mut book.by_start).seconds();
-    Ok(Ran { tally, seconds: book.seconds(), seconds_by_start, processor_share })
+    let (seconds_by_start, histograms_by_start) = std::mem::take(&mut book.by_start).seconds();
+    Ok(Ran { tally, seconds: book.seconds(), seconds_by_start, histograms_by_start, processor_share })
 }
 
 /// Collects the threads' statistics and reports progress to `observer` until all threads have ended.
@@ -297,8 +305,7 @@ impl Book {
     }
 
     fn progress(&self, at_seconds: f64, left_seconds: Option<f64>) -> PhaseProgress {
-        let latest =
-            self.open.last_key_value().map(|(_, (second, latency))| reduced((*second, latency.clone())));
+        let latest = self.open.last_key_value().map(|(_, (second, latency))| latency.reduced(*second));
         let latest = latest.or(self.complete.last().copied()).unwrap_or_default();
         let per_second = QUARTERS as f64;
         PhaseProgress {
@@ -363,6 +370,7 @@ impl Ran {
             operations: tally.result_operations(format),
             seconds: self.seconds.clone(),
             seconds_by_start: self.seconds_by_start.clone(),
+            histograms_by_start: self.histograms_by_start.clone(),
             by_server: tally.result_servers(servers),
             ends_with_keys: false,
             cut_short: None,

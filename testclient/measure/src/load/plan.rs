@@ -99,6 +99,9 @@ pub enum Work {
     Fill,
     /// Every key is read once and verified.
     ReadAll,
+    /// Every key is removed once.
+    #[serde(skip)]
+    RemoveAll,
 }
 
 impl PhasePlan {
@@ -263,6 +266,8 @@ pub struct EngineConfig {
     pub seed: u64,
     /// The longest reply that must be received without truncation.
     pub reply_bytes_max: usize,
+    /// With memcached's text protocol, the connections to each server. The workload must send only item commands.
+    pub memcached_connections: Option<usize>,
 }
 
 impl From<&Plan> for EngineConfig {
@@ -280,6 +285,7 @@ impl From<&Plan> for EngineConfig {
             fails_over: false,
             batch: 1,
             plain_sockets: None,
+            memcached_connections: None,
             ids: IdKind::Course,
             seed: plan.seed,
             reply_bytes_max: MESSAGE_BYTES_MAX,

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::{Nanos, Verdict};
 use crate::tally::Kind;
-use violet_results::result::{Latency, Percentiles, Second};
+use violet_results::packed::Packed;
+use violet_results::result::{Latency, Second};
 
 /// The interval at which a thread submits its statistics and checks the stop flag.
 pub const REPORT_INTERVAL: Nanos = 250_000_000;
@@ -71,12 +72,13 @@ impl Latencies {
     }
 
     /// `second` with the percentiles of these latencies.
-    pub fn reduced(self, second: Second) -> Second {
-        let [reads, writes] =
-            self.0.each_ref().map(|it| Percentiles { p50_ms: it.ms(50.0), p99_ms: it.ms(99.0) });
-        let [mut all, more] = self.0;
-        all.add(&more);
-        Second { p50_ms: all.ms(50.0), p99_ms: all.ms(99.0), max_ms: all.ms(100.0), reads, writes, ..second }
+    pub fn reduced(&self, second: Second) -> Second {
+        second.with_latencies(&self.0)
+    }
+
+    /// The histograms of the reads and of the writes, for the result file.
+    pub fn packed(&self) -> [Packed; 2] {
+        self.0.each_ref().map(Packed::coarse)
     }
 }
 

@@ -100,6 +100,7 @@ impl Steady {
             fails_over: false,
             batch: self.batch as usize,
             plain_sockets: Some(self.sockets),
+            memcached_connections: None,
             ids: self.ids,
             seed: SEED,
             reply_bytes_max: MESSAGE_BYTES_MAX,

@@ -8,9 +8,11 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use anyhow::{Result, bail};
+use violet_client::wire::item::{Reply, Verb, key_of};
 use violet_client::{Format, Key, Response, Status};
 
 use super::Route;
+use super::items::{self, Expiries, Items};
 use super::ledger::{Fault, Faults, Found, Ledger};
 use super::mix::{Mix, OperationKind};
 use super::order::{Draw, KeyOrder};
@@ -60,6 +62,8 @@ struct Shard {
     /// The number of the next never-written key, for reads that must miss.
     absent_next: u64,
     faults: Faults,
+    /// Set if the keys are items.
+    expiries: Option<Expiries>,
 }
 
 impl Shard {
@@ -103,9 +107,22 @@ impl Keys {
             step: threads as u64,
             absent_next: (count.next_multiple_of(threads) + thread) as u64,
             faults: Faults::default(),
+            expiries: None,
         };
         let shards = (0..threads).map(shard).collect();
         Ok(Self { target, run_started: Instant::now(), seed, phases_begun: 0, shards })
+    }
+
+    /// Makes the keys items, with names of 40 to 60 bytes.
+    pub fn make_items(&mut self, items: Items) {
+        for shard in &mut self.shards {
+            shard.expiries = Some(Expiries::new(items, shard.ledger.key_count()));
+        }
+    }
+
+    /// How the keys are sent, if they are items.
+    pub fn items(&self) -> Option<Items> {
+        self.shards[0].expiries.as_ref().map(|expiries| expiries.items)
     }
 
     /// Threads of a load on these keys.
@@ -183,6 +200,8 @@ struct Place {
     /// The key number, if this is a read of a never-written key.
     absent: Option<u64>,
     tries: u8,
+    /// When the write of an item began.
+    began: Option<Instant>,
 }
 
 /// One thread's part of a phase.
@@ -222,6 +241,7 @@ impl KeyLoad<'_> {
             }
             Work::Fill => OperationKind::Put,
             Work::ReadAll => OperationKind::Get,
+            Work::RemoveAll => OperationKind::Remove,
         };
         if let Some((index, tries)) = self.again.pop() {
             return Some((operation, index, tries));
@@ -229,6 +249,30 @@ impl KeyLoad<'_> {
         let index = self.next_index;
         self.next_index += 1;
         (index < self.shard.ledger.key_count()).then_some((operation, index, 0))
+    }
+
+    /// Turns a call into an item command, if the keys are items. The name follows the value in its buffer.
+    fn for_keys(&mut self, place: usize, number: u64, call: Call, value: &mut Vec<u8>) -> Call {
+        let Some(Expiries { items, .. }) = &self.shard.expiries else { return call };
+        let (verb, key, version) = match call.ask {
+            Ask::Put { key, version } => (Verb::Set, key, version),
+            Ask::Remove { key } => (Verb::Remove, key, 0),
+            Ask::Get { key } => (Verb::Get, key, 0),
+            Ask::Item { .. } | Ask::Wipeout | Ask::IsAlive => return call,
+        };
+        let (value_bytes, ttl_ms) = (value.len(), items.ttl.as_millis() as u64);
+        items::write_name(&key, number, value);
+        self.under_way[place].began = (verb == Verb::Set).then(Instant::now);
+        let server = match self.route {
+            Route::ZeroHop => self.server(&key_of(&value[value_bytes..]).unwrap_or(key), verb != Verb::Get),
+            Route::First | Route::Random => call.server,
+        };
+        Call { server, ask: Ask::Item { verb, value_bytes, version, ttl_ms } }
+    }
+
+    /// Whether the item of the request in a slot may have expired or been evicted.
+    fn may_be_gone(&self, place: usize) -> bool {
+        self.shard.expiries.as_ref().is_some_and(|it| it.may_be_gone(self.shard.ledger.at(place).0))
     }
 
     fn note(&mut self, place: usize, fault: Fault, found: Found) {
@@ -242,18 +286,21 @@ impl KeyLoad<'_> {
         let shard = &*self.shard;
         let mut is_version_right = true;
         let found = match response.status {
+            Status::NoSuchKey if self.may_be_gone(place) => return Verdict::Good,
             Status::NoSuchKey => Found::Absent,
             Status::Success => {
                 let (index, _) = shard.ledger.at(place);
                 let (number, value) = (shard.number(index), response.value.unwrap_or_default());
+                let item =
+                    shard.expiries.as_ref().map(|_| Reply::decode(value.bytes).unwrap_or_default().value);
+                let (value, has_version) =
+                    (item.unwrap_or(value), item.is_some() || self.format == Format::Protobuf);
                 let fits = |version: u32| shard.contents.matches(number, version as i32, value.bytes);
-                match self.format {
-                    Format::Protobuf if fits(value.version as u32) => Found::Version(value.version as u32),
-                    Format::Protobuf => {
-                        is_version_right = false;
-                        shard.ledger.identify(place, fits)
-                    }
-                    Format::Raw => shard.ledger.identify(place, fits),
+                if has_version && fits(value.version as u32) {
+                    Found::Version(value.version as u32)
+                } else {
+                    is_version_right = !has_version;
+                    shard.ledger.identify(place, fits)
                 }
             }
             _ => return Verdict::Refused,
@@ -288,6 +335,9 @@ impl KeyLoad<'_> {
         let is_acknowledged = end.status() == Some(Status::Success);
         self.shard.ledger.end_write(place, is_acknowledged);
         if is_acknowledged {
+            if let (Some(expiries), Some(began)) = (&mut self.shard.expiries, self.under_way[place].began) {
+                expiries.on_written(self.shard.ledger.at(place).0, began);
+            }
             return Verdict::Good;
         }
         let tries = self.under_way[place].tries;
@@ -307,7 +357,8 @@ impl KeyLoad<'_> {
                 return Verdict::Refused;
             }
         };
-        let judged = self.shard.ledger.judge_remove(place, was_absent);
+        let is_excused = was_absent && self.may_be_gone(place);
+        let judged = if is_excused { Ok(None) } else { self.shard.ledger.judge_remove(place, was_absent) };
         let verdict = match judged {
             Ok(None) => Verdict::Good,
             Ok(Some(fault)) => {
@@ -330,17 +381,22 @@ impl KeyLoad<'_> {
 impl Workload for KeyLoad<'_> {
     fn next(&mut self, place: usize, value: &mut Vec<u8>) -> Option<Call> {
         if self.under_way.len() <= place {
-            self.under_way.resize(place + 1, Place { operation: OperationKind::Get, absent: None, tries: 0 });
+            self.under_way.resize(
+                place + 1,
+                Place { operation: OperationKind::Get, absent: None, tries: 0, began: None },
+            );
         }
         if self.reads_absent {
             let number = self.shard.absent_next;
             self.shard.absent_next += self.shard.step;
-            self.under_way[place] = Place { operation: OperationKind::Get, absent: Some(number), tries: 0 };
+            self.under_way[place] =
+                Place { operation: OperationKind::Get, absent: Some(number), tries: 0, began: None };
             let key = self.shard.key(number);
-            return Some(Call { server: self.server(&key, false), ask: Ask::Get { key } });
+            let call = Call { server: self.server(&key, false), ask: Ask::Get { key } };
+            return Some(self.for_keys(place, number, call, value));
         }
         let (operation, index, tries) = self.choose()?;
-        self.under_way[place] = Place { operation, absent: None, tries };
+        self.under_way[place] = Place { operation, absent: None, tries, began: None };
         let number = self.shard.number(index);
         let key = self.shard.key(number);
         let server = self.server(&key, operation != OperationKind::Get);
@@ -360,7 +416,7 @@ impl Workload for KeyLoad<'_> {
                 Ask::Remove { key }
             }
         };
-        Some(Call { server, ask })
+        Some(self.for_keys(place, number, Call { server, ask }, value))
     }
 
     fn on_end(&mut self, place: usize, end: End<'_>) -> Verdict {

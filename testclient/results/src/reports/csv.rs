@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use super::cost;
 use super::digest::{self, Kind};
 use crate::experiment::Experiment;
-use crate::result::{Arrivals, Counts, Loop, Phase, RunResult};
+use crate::result::{Arrivals, Counts, Loop, Phase, RunResult, Second};
 use crate::spread::Spread;
 
 const COUNTS: &str = "offered,sent,skipped,answered,good,refused,wrong,timed_out,late,duplicates,foreign,\
@@ -118,16 +118,25 @@ fn phases(results: &[(String, RunResult)]) -> String {
     text
 }
 
+/// A request counts in the second in which it was due, and in the columns `ended_` where it ended.
 fn seconds(results: &[(String, RunResult)]) -> String {
     let mut text =
         "result,phase,group,run_s,phase_s,offered,answered,good,timed_out,wrong,p50_ms,p99_ms,max_ms,\
-         read_p50_ms,read_p99_ms,write_p50_ms,write_p99_ms,settings\n"
+         read_p50_ms,read_p99_ms,write_p50_ms,write_p99_ms,ended_answered,ended_good,\
+         ended_timed_out,ended_p50_ms,ended_p99_ms,ended_max_ms,settings\n"
             .to_owned();
     for (name, settings, phase) in each(results) {
-        for second in &phase.seconds {
+        let sent = if phase.seconds_by_start.is_empty() { &phase.seconds } else { &phase.seconds_by_start };
+        for at in sent.iter().chain(&phase.seconds).map(|second| second.at).collect::<BTreeSet<_>>() {
+            let [second, ended] = [sent, &phase.seconds].map(|all| {
+                let found = all.binary_search_by_key(&at, |second| second.at);
+                found.map_or(Second { at, ..Second::default() }, |index| all[index])
+            });
+            let Second { answered, good, timed_out, p50_ms, p99_ms, max_ms, .. } = ended;
             let _ = writeln!(
                 text,
-                "{name},{},{},{},{},{},{},{},{},{},{},{},{},{},{settings}",
+                "{name},{},{},{},{},{},{},{},{},{},{},{},{},{},\
+                 {answered},{good},{timed_out},{p50_ms},{p99_ms},{max_ms},{settings}",
                 field(&phase.name),
                 field(&phase.group),
                 phase.at_seconds + second.at as f64,
@@ -241,7 +250,7 @@ fn known(figure: Option<impl ToString>) -> String {
 }
 
 /// Quotes a CSV field if necessary. Text that a spreadsheet would read as a formula gets a leading apostrophe.
-fn field(text: &str) -> String {
+pub(super) fn field(text: &str) -> String {
     let text = match text.chars().next() {
         Some('=' | '+' | '-' | '@' | '\t' | '\r') => format!("'{text}"),
         _ => text.to_owned(),

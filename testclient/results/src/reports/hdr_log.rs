@@ -1,8 +1,8 @@
 //! Results as an HdrHistogram interval log, which that project's own tools read and plot.
 //!
-//! One interval for each phase: without a tag the corrected latencies of all operations, with the tags `get`,
-//! `get.raw`, `get.last-try` … those of each. Values are nanoseconds; the column of the longest is in
-//! milliseconds. Deliberately not here: single seconds, of which no histograms are kept.
+//! Each second of a measured load has an interval without a tag, with the corrected latencies of all operations, and one each
+//! with the tags `reads` and `writes`. The tags `get`, `get.raw`, `get.last-try` … cover a whole load. All tags of an
+//! unmeasured phase begin with `unmeasured`. Values are nanoseconds; the column of the longest is in milliseconds.
 
 use std::fs;
 use std::path::Path;
@@ -13,6 +13,7 @@ use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
 use super::digest::{self, Kind};
+use crate::access::Access;
 use crate::result::{Latency, RunResult};
 
 /// The divisor that converts the log's maximum-latency column to milliseconds.
@@ -43,18 +44,31 @@ fn log(result: &RunResult) -> Result<Vec<u8>> {
         ensure!(!phase.is_summary(), "the result has no histograms: it is from an older version of grid");
         let comment = one_line(&format!("phase {} of group {}", phase.name, phase.group));
         writer.write_comment(&comment).map_err(|error| describe(&error))?;
-        let (start, length) = (duration(phase.at_seconds), duration(phase.window_seconds));
-        let mut put = |latency: &Latency, tag: Option<&str>| {
-            let tag = tag.and_then(Tag::new);
+        let mut put = |latency: &Latency, (start, length), tag: &str| {
+            let tag = Tag::new(tag).filter(|_| !tag.is_empty());
+            let (start, length) = (duration(phase.at_seconds + start), duration(length));
             writer.write_histogram(&latency.0, start, length, tag).map_err(|error| describe(&error))
         };
-        put(digest::latency(phase, None, Kind::Corrected).all(), None)?;
+        let is_measured = result.measured_phases().any(|it| std::ptr::eq(it, phase));
+        let (whole, prefix) = ((0.0, phase.window_seconds), if is_measured { "" } else { "unmeasured." });
         for name in phase.operations.keys() {
-            let of = |kind| digest::latency(phase, Some(name), kind);
             let tag: String = name.chars().filter(|letter| letter.is_ascii_alphanumeric()).collect();
-            put(of(Kind::Corrected).all(), Some(&tag))?;
-            put(of(Kind::Raw).all(), Some(&format!("{tag}.raw")))?;
-            put(of(Kind::LastTry).all(), Some(&format!("{tag}.last-try")))?;
+            for (kind, suffix) in [(Kind::Corrected, ""), (Kind::Raw, ".raw"), (Kind::LastTry, ".last-try")] {
+                put(
+                    digest::latency(phase, Some(name), kind).all(),
+                    whole,
+                    &format!("{prefix}{tag}{suffix}"),
+                )?;
+            }
+        }
+        if !is_measured || phase.histograms_by_start.is_empty() {
+            put(digest::latency(phase, None, Kind::Corrected).all(), whole, prefix.trim_end_matches('.'))?;
+            continue;
+        }
+        for at in 0..phase.histograms_by_start.len() as u64 {
+            for (part, tag) in [(Access::All, ""), (Access::Reads, "reads"), (Access::Writes, "writes")] {
+                put(&phase.latency_in(at..at + 1, part), (at as f64, 1.0), tag)?;
+            }
         }
     }
     drop(writer);
@@ -76,6 +90,19 @@ mod tests {
     use super::super::samples;
     use super::*;
     use crate::packed::Packed;
+
+    #[test]
+    fn each_second_has_an_interval() {
+        let mut result = samples::grid();
+        result.phases.truncate(1);
+        result.phases[0].histograms_by_start = vec![Default::default(); 5];
+        let bytes = log(&result).unwrap();
+        let untagged = IntervalLogIterator::new(&bytes).filter_map(|entry| match entry.unwrap() {
+            LogEntry::Interval(it) if it.tag().is_none() => Some(it.duration().as_secs()),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(untagged), [1; 5]);
+    }
 
     #[test]
     fn a_log_comes_back_as_it_was() {

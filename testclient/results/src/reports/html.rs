@@ -6,6 +6,7 @@
 //! its values and a click on a name in the legend hides its curve. Everything from a result is escaped. Deliberately
 //! not here: figures that no other report has.
 
+mod curves;
 mod distribution;
 mod grid;
 mod knee;

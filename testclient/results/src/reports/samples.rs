@@ -167,6 +167,7 @@ fn phase(recipe: &Recipe) -> Phase {
         seconds: seconds(recipe, &mut draw, offered_rate, answered_rate),
         by_server,
         seconds_by_start: Vec::new(),
+        histograms_by_start: Vec::new(),
         ends_with_keys: false,
         cut_short: None,
         odd: Oddities::default(),

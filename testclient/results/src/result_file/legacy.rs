@@ -172,6 +172,7 @@ impl Cell {
             operations: [(SUMMARY_OPERATION.to_owned(), self.operation(counts))].into(),
             seconds: Vec::new(),
             seconds_by_start: Vec::new(),
+            histograms_by_start: Vec::new(),
             by_server: Vec::new(),
             ends_with_keys: false,
             cut_short: None,

@@ -1,10 +1,10 @@
 //! Merges the results that several agents return for one phase.
 //!
-//! The agents start together, so their per-second rows line up. Counts and histograms are summed. A per-second row has
-//! only three percentiles, which cannot be summed: the merged median is the mean weighted by replies, and p99 and
-//! maximum are the largest of any agent. The merged p99 of a *second* is therefore an upper bound. The percentiles of
-//! the whole phase come from histograms and are exact.
+//! The agents start together, so their per-second rows line up. Counts and histograms are summed. The rows by send time have
+//! histograms too. A row by completion time has only three percentiles, which cannot be summed: the merged median is the mean
+//! weighted by replies, and p99 and maximum are the largest of any agent. Its merged p99 is therefore an upper bound.
 
+use violet_results::packed::Packed;
 use violet_results::result::{InWindow, Loop, Phase, Second, ServerShare};
 
 /// Merges pairs of agent name and phase result; `None` if `parts` is empty.
@@ -51,6 +51,7 @@ fn add(sum: &mut Phase, name: &str, part: Phase) {
     }
     add_seconds(&mut sum.seconds, part.seconds);
     add_seconds(&mut sum.seconds_by_start, part.seconds_by_start);
+    add_histograms(sum, part.histograms_by_start);
     add_shares(&mut sum.by_server, part.by_server);
     sum.odd.add(&part.odd);
     let (own, more) = (&mut sum.generator, part.generator);
@@ -95,6 +96,19 @@ fn add_seconds(sum: &mut Vec<Second>, part: Vec<Second>) {
         own.max_ms = own.max_ms.max(second.max_ms);
     }
     sum.sort_by_key(|second| second.at);
+}
+
+/// Merges the histograms of each second, and corrects its percentiles. If an agent has none, the sum has none.
+fn add_histograms(sum: &mut Phase, part: Vec<[Packed; 2]>) {
+    if sum.histograms_by_start.is_empty() || part.is_empty() {
+        return sum.histograms_by_start.clear();
+    }
+    sum.histograms_by_start.resize_with(sum.seconds_by_start.len(), Default::default);
+    for ((second, own), more) in sum.seconds_by_start.iter_mut().zip(&mut sum.histograms_by_start).zip(part) {
+        let mut both = own.each_ref().map(Packed::open);
+        both.iter_mut().zip(more).for_each(|(own, more)| own.add(&more.open()));
+        (*second, *own) = (second.with_latencies(&both), both.each_ref().map(Packed::coarse));
+    }
 }
 
 fn add_shares(sum: &mut Vec<ServerShare>, part: Vec<ServerShare>) {

@@ -65,7 +65,7 @@ impl<'a> Subscription<'a> {
     ) -> Result<(), Failure> {
         let mut interrupt = Interrupt::catch();
         let begun = Instant::now();
-        let (mut is_first, mut is_last) = (true, false);
+        let (mut is_first, mut is_last) = (true, seconds == Some(0));
         let result = loop {
             match self.poll(is_first, is_last).map(|answers| print(answers, is_last)) {
                 Ok(Ok(true)) if !is_last => {}

@@ -89,7 +89,7 @@ fn a_floor_without_a_scope_holds_until_a_merge() {
 
     let (node, mut plane) = start_with(&config(64), &mut disk, at(2)).unwrap();
     assert!(node.replica.eviction.floors() == Floors::from_iter([(7, 20)]) && !has(&node, 0));
-    node.replica.sweep_evicted(false);
+    node.replica.sweep_evicted();
     node.replica.widen_scope(&Floors::from_iter([(8, 0)]));
     node.metadata.persist_all();
     (2..200).for_each(|seconds| run(&mut plane, &mut disk, at(seconds)));

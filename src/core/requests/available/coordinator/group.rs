@@ -173,19 +173,10 @@ impl Coordinator {
                 replicas,
             );
         }
+        if self.shared.watch.needs_attention(turn.now, group.writes.received_at) {
+            self.report_group(turn, &group.writes, group.sent_at);
+        }
         replies.send(&self.shared, turn);
-        if self.shared.watch.is_on(turn.now) {
-            self.report_to_watchers(turn.now, &group.writes);
-        }
-    }
-
-    #[cold]
-    fn report_to_watchers(&self, now: Instant, writes: &GroupedWrites) {
-        for GroupedWrite { key, kind, .. } in &writes.all {
-            let name = if kind.removes() { "remove" } else { "put" };
-            let how = || "answered by its coordinator, which wrote to all replicas".to_owned();
-            self.shared.watch.on_answered(now, key, name, now.since(writes.received_at), how);
-        }
     }
 
     #[cold]
@@ -219,6 +210,7 @@ impl Coordinator {
             |item: &[u8]| Box::new(Counted { item: item.into(), client_version: write.client_version });
         WriteOp {
             began: writes.received_at,
+            executed_at: group.sent_at,
             request: write.request,
             client: write.client,
             key: write.key,

@@ -22,6 +22,8 @@ pub(super) const TARGETS_MAX: usize = HOLDERS_MAX + 4;
 pub(crate) struct WriteOp {
     /// When the front end received the request.
     pub(super) began: Instant,
+    /// When this node executed it.
+    pub(super) executed_at: Instant,
     pub(super) request: RequestKey,
     pub(super) client: Requester,
     pub(crate) key: Key,

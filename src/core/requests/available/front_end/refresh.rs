@@ -31,17 +31,15 @@ impl FrontEnd {
         turn.outbox.count(Metric::ItemsRefreshed);
         let touch =
             Command { verb: Verb::Touch, name: key.as_bytes(), expiry: Expiry::Keep, ..Command::default() };
-        if self
-            .execute_alone(turn, LocalCommand { key, command: &touch, token: 1 }, &mut Vec::new())
-            .is_none()
-        {
+        let local = LocalCommand { key, command: &touch, token: 1, received_at: turn.now };
+        if self.execute_alone(turn, local, &mut Vec::new()).is_none() {
             // The ID derives from the version, so the coordinator takes all refreshes of one record for one request.
             let hash = xxh3_64_with_seed(&version.time.to_le_bytes(), version.writer);
             let id = MessageId((u128::MAX << 64 | u128::from(hash)).to_be_bytes());
             let owned = OwnedOp::of_item(turn.view, ReplyTo::Discard, id, *key, &touch);
             let op = owned.as_op();
             turn.outbox.count(Metric::InternalRequests);
-            self.shared.note_received(turn, &op, &ReplyTo::Discard, turn.now);
+            self.shared.note_received(turn, &op, None, turn.now);
             self.submit(turn, &[op], turn.now, None);
         }
     }

@@ -103,11 +103,11 @@ fn gc_waits_for_a_slow_disk() {
     let (engine, log, mut writer) = restored(&mut disk, now);
     agree_on_all(&engine, 1);
     (0..16_000).for_each(|number| assert_ne!(remove(&engine, number, 1), Written::NoSpace));
-    engine.sweep(2);
+    engine.sweep(2, usize::MAX);
     assert_eq!((log.is_crowded(), engine.usage().tombstones), (true, 16_000));
     for _ in 0..8 {
         write_all(&log, &mut writer, &mut disk, now);
-        engine.sweep(2);
+        engine.sweep(2, usize::MAX);
         assert!(!log.is_behind());
     }
     assert_eq!(engine.usage().tombstones, 0);
@@ -123,7 +123,7 @@ fn on_a_full_disk_gc_yields_only_to_compaction() {
     assert_eq!(put(&engine, 1, 2, b"new"), Written::NoSpace);
     for (is_compacting, tombstones) in [(true, 1), (false, 0)] {
         log.note_compacting(is_compacting);
-        engine.sweep(2);
+        engine.sweep(2, usize::MAX);
         assert_eq!(engine.usage().tombstones, tombstones);
     }
 }

@@ -23,7 +23,7 @@ fn live_bytes_follow_the_records_and_partition_sizes_add_up() {
     }
     (0..6_400).for_each(|number| assert_ne!(remove(&engine, number, 3), Written::NoSpace));
     check(6_400, 64);
-    engine.sweep(4);
+    engine.sweep(4, usize::MAX);
     check(0, 0);
 }
 
@@ -34,15 +34,15 @@ fn deletes_end_a_shortage_and_return_chunks() {
         (0..).take_while(|number| put(&engine, *number, time, &[1; 9_000]) != Written::NoSpace).count() as u32
     };
     let stored = fill(1);
-    engine.sweep(0);
+    engine.sweep(0, usize::MAX);
     assert!(engine.is_short());
     (0..stored / 2).for_each(|number| assert_ne!(remove(&engine, number, 2), Written::NoSpace));
-    engine.sweep(0);
+    engine.sweep(0, usize::MAX);
     assert!(!engine.is_short());
     assert_eq!((fill(3), engine.is_short()), (stored, true));
     (0..stored).for_each(|number| assert_ne!(remove(&engine, number, 4), Written::NoSpace));
     agree_on_all(&engine, 4);
-    (0..2).for_each(|_| _ = engine.sweep(5));
+    (0..2).for_each(|_| _ = engine.sweep(5, usize::MAX));
     assert_eq!(budget.used_bytes() / CHUNK_BYTES, 2, "the slack and the hysteresis");
 }
 
@@ -59,7 +59,7 @@ fn scattered_deletes_free_memory_for_any_size_and_shard() {
             kept.push((group[0], length));
             group[1..].iter().for_each(|number| _ = engine.undo(round, &key(*number), at(1)));
         }
-        (0..4).for_each(|_| _ = engine.sweep(0));
+        (0..4).for_each(|_| _ = engine.sweep(0, usize::MAX));
         assert!(budget.used_bytes() < engine.usage().live_bytes + 2 * CHUNK_BYTES, "{length}");
     }
     assert!(kept.iter().all(|&(number, length)| get(&engine, number) == Some(pattern(number, length))));

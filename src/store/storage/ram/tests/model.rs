@@ -93,7 +93,7 @@ pub(super) fn apply(engine: &Ram, step: &Step) {
         Step::Remove { number, time } => assert_ne!(remove(engine, number, time), Written::NoSpace),
         Step::Undo { number, time } => _ = engine.undo(partition_of(number), &key(number), at(time)),
         Step::Agree { partition, up_to } => engine.agree(partition, up_to),
-        Step::Sweep { older_than } => _ = engine.sweep(older_than),
+        Step::Sweep { older_than } => _ = engine.sweep(older_than, usize::MAX),
         Step::Forget { partition } => engine.forget_partition(partition),
         Step::Wipe => engine.wipe(),
     }

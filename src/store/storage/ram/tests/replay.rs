@@ -46,7 +46,7 @@ fn records_that_filled_every_block_of_release_5895255_fit_and_can_be_deleted() {
         assert_ne!(put(&engine, number, 2, &pattern(number, number as usize % 341)), Written::NoSpace);
     }
     (0..count as u32 / 4).for_each(|number| assert_ne!(remove(&engine, number, 3), Written::NoSpace));
-    (0..8).for_each(|_| _ = engine.sweep(0));
+    (0..8).for_each(|_| _ = engine.sweep(0, usize::MAX));
     assert!(engine.usage().held_bytes < MEMORY_BYTES);
     assert_ne!(put(&engine, count as u32, 4, b"new"), Written::NoSpace);
 }

@@ -20,7 +20,7 @@ fn stress(engine: &Ram, keys: u64, length_max: u64, mut background: impl FnMut()
                 _ if (step, seed) == (7_000, 0) => engine.wipe(),
                 0 => engine.forget_partition(partition),
                 1..10 => engine.agree(partition, time),
-                10..20 => _ = engine.sweep(time),
+                10..20 => _ = engine.sweep(time, usize::MAX),
                 20..30 => _ = engine.reserve_memory(partition, &key, 500, time),
                 30..80 => _ = engine.undo(partition, &key, at(time)),
                 80..200 => _ = remove(engine, number, time),

@@ -21,7 +21,7 @@ fn write(engine: &Tiered, number: u32, time: u64, bytes: Option<&[u8]>) -> Writt
 fn keys_leave_room_for_the_cache() {
     let (engine, budget) = tiered(4 * CHUNK_BYTES);
     let keys = (0..).find(|number| write(&engine, *number, 1, Some(&[1; 100])) == Written::NoSpace).unwrap();
-    engine.sweep(0);
+    engine.sweep(0, usize::MAX);
     let usage = engine.usage();
     assert!(70_000 < keys && 3_000 < usage.keys - usage.cold_keys, "{usage:?}");
     assert!(engine.is_short() && usage.live_bytes.abs_diff(engine.capacity_bytes()) < usage.live_bytes / 10);
@@ -55,7 +55,7 @@ fn the_cache_yields_to_other_users_of_the_budget() {
     (0..5_000).for_each(|number| _ = write(&engine, number, 1, Some(&[1; 9_000])));
     for _ in 0..8 {
         assert!(budget.take(CHUNK_BYTES / 2, 0));
-        engine.sweep(0);
+        engine.sweep(0, usize::MAX);
     }
 }
 

@@ -14,25 +14,25 @@ fn a_tombstone_goes_only_when_it_is_old_and_all_replicas_hold_it() {
         times.sort_unstable();
         times
     };
-    engine.sweep(100);
+    engine.sweep(100, usize::MAX);
     assert_eq!(times(&engine), [10, 20, 30], "nothing is agreed");
     engine.agree(1, 100);
-    engine.sweep(100);
+    engine.sweep(100, usize::MAX);
     assert_eq!(times(&engine), [10, 20, 30], "another partition is agreed");
     engine.agree(0, 20);
     engine.agree(0, 5);
-    engine.sweep(10);
+    engine.sweep(10, usize::MAX);
     assert_eq!(times(&engine), [10, 20, 30], "none is older than 10");
-    engine.sweep(20);
+    engine.sweep(20, usize::MAX);
     assert_eq!(times(&engine), [20, 30], "10 is older than 20");
-    engine.sweep(100);
+    engine.sweep(100, usize::MAX);
     assert_eq!(times(&engine), [30], "30 is not agreed");
     // What comes late is agreed already.
     remove(&engine, 640, 15);
-    engine.sweep(100);
+    engine.sweep(100, usize::MAX);
     assert_eq!(times(&engine), [30]);
     engine.agree(0, 30);
-    engine.sweep(31);
+    engine.sweep(31, usize::MAX);
     assert_eq!((times(&engine), engine.partitions_held()), (vec![], vec![]));
 }
 
@@ -41,7 +41,7 @@ fn what_was_agreed_ends_with_the_partition_and_with_everything() {
     let (engine, _) = engine(8 << 20);
     let tombstones = |engine: &Ram| {
         remove(engine, 0, 10);
-        engine.sweep(100);
+        engine.sweep(100, usize::MAX);
         engine.usage().tombstones
     };
     engine.agree(0, 50);
@@ -63,13 +63,13 @@ fn tombstones_that_must_stay_do_not_hold_up_others_and_a_sweep_ends() {
     }
     engine.agree(1, 5);
     engine.agree(2, 5);
-    engine.sweep(10);
+    engine.sweep(10, usize::MAX);
     assert_eq!(engine.usage().tombstones, 30_000 - SWEEP_CALL_MAX);
-    engine.sweep(10);
+    engine.sweep(10, usize::MAX);
     assert_eq!(engine.usage().tombstones, 30_000 - 2 * SWEEP_CALL_MAX);
     let left = |partition: u16| scanned(&engine, partition, ALL_LEAVES).len();
     assert!(left(1) < 2_000 && left(2) < 2_000, "each has its turn");
-    engine.sweep(10);
+    engine.sweep(10, usize::MAX);
     assert_eq!((left(0), left(1), left(2)), (10_000, 0, 0));
 }
 
@@ -134,7 +134,7 @@ fn a_key_that_comes_and_goes_leaves_no_entries_behind() {
     assert!(budget.used_bytes() < before + 4096, "{} after {before}", budget.used_bytes());
     assert_eq!(engine.usage().tombstones, 2);
     engine.agree(0, u64::MAX);
-    engine.sweep(u64::MAX);
+    engine.sweep(u64::MAX, usize::MAX);
     assert_eq!(engine.usage().tombstones, 0);
 }
 
@@ -145,7 +145,7 @@ fn tombstones_take_no_memory_once_they_are_gone() {
     remove(&engine, 64 * 20_000, 9);
     let chunks_bytes = budget.used_bytes() / CHUNK_BYTES * CHUNK_BYTES;
     engine.agree(0, 9);
-    (0..20_000 / SWEEP_MAX + 1).for_each(|_| _ = engine.sweep(9));
+    (0..20_000 / SWEEP_MAX + 1).for_each(|_| _ = engine.sweep(9, usize::MAX));
     assert_eq!(engine.usage().tombstones, 1);
     assert!(engine.usage().live_bytes < 1_000);
     // The page bounds stay.
@@ -166,7 +166,7 @@ fn gc_keeps_up_with_more_deletes_than_a_sweep_collects() {
             assert_ne!(remove(&engine, number, tick.into()), Written::NoSpace);
         }
         assert_eq!(engine.usage().tombstones, PER_TICK as usize, "exactly those that are not due");
-        engine.sweep(u64::from(tick) + 1);
+        engine.sweep(u64::from(tick) + 1, usize::MAX);
     }
 }
 
@@ -183,6 +183,6 @@ fn tombstones_with_the_same_time_and_hash_are_both_collected() {
     // Enough void entries for the queue to be rebuilt.
     (1..100).for_each(|time| _ = remove(&engine, 0, time));
     engine.agree(0, 100);
-    engine.sweep(100);
+    engine.sweep(100, usize::MAX);
     assert_eq!(engine.usage().tombstones, 0);
 }

@@ -6,7 +6,7 @@
 use violet_client::wire::encode_request;
 use violet_client::{Key, MessageId, Operation, Request, Response, Status};
 
-use super::super::ports::Ports;
+use super::super::transport::Transport;
 use super::super::{NEVER, Nanos};
 use super::Engine;
 
@@ -72,7 +72,7 @@ impl Engine<'_> {
     }
 
     /// Probes the silent servers, if that is due.
-    pub(super) fn probe_silent(&mut self, now: Nanos, ports: &mut Ports) {
+    pub(super) fn probe_silent(&mut self, now: Nanos, ports: &mut Transport) {
         let Some(failover) = self.failover.as_mut().filter(|it| it.probes_at <= now) else { return };
         failover.probes_at = if failover.silent.is_empty() { NEVER } else { now + PROBE_INTERVAL };
         for &server in &failover.silent {

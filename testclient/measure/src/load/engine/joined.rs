@@ -9,14 +9,15 @@ use violet_client::wire::protobuf::Envelope;
 use violet_client::{Format, MessageId, Response, Status};
 
 use super::super::Nanos;
-use super::super::ports::{BATCH, Ports};
+use super::super::ports::BATCH;
 use super::super::sent_batches::SentBatch;
 use super::super::slot::State;
+use super::super::transport::Transport;
 use super::Engine;
 
 impl Engine<'_> {
     /// Sends the requests queued for one socket, packed into batch datagrams.
-    pub(super) fn flush_batched(&mut self, port: usize, ports: &mut Ports) {
+    pub(super) fn flush_batched(&mut self, port: usize, ports: &mut Transport) {
         let Some(mut sent_batches) = self.sent_batches.take() else { return };
         let mut leaving = std::mem::take(&mut self.leaving[port]);
         // A request that was queued because one batch reply omitted it may have been answered by a later reply.
@@ -216,6 +217,7 @@ mod tests {
             fails_over: false,
             batch: CLIENTS,
             plain_sockets: None,
+            memcached_connections: None,
             ids: crate::load::IdKind::Course,
             seed: 0,
             reply_bytes_max: VALUE_BYTES_MAX,

@@ -3,6 +3,7 @@
 //! Each load has a chart of corrected and raw latency; the gap between them is the delay that coordinated omission
 //! would hide. A comparison has one chart per load, with a curve for each result.
 
+use super::curves::{Curves, Point};
 use super::svg::{Area, Panel, Scale};
 use super::{Reading, SERIES, drawing, figure};
 use crate::access::Access;
@@ -39,7 +40,7 @@ pub fn charts(loads: &[Load], caveats: &dyn Fn(&[&Load]) -> Vec<String>) -> Stri
         }
         let curves = [("l1", "corrected", corrected), ("l2", "raw", raw)];
         let legend = [("l1", "corrected"), ("l2", "raw")];
-        Some(figure(&name, &legend, &draw(&name, &curves), &caveats(&[load])))
+        Some(figure(&name, &legend, &draw(&name, &curves, &Curves(Vec::new())), &caveats(&[load])))
     };
     let parts = loads.iter().flat_map(|load| load.parts().iter().map(move |part| (load, *part)));
     let figures: Vec<String> = parts.filter_map(one).collect();
@@ -77,7 +78,7 @@ pub fn overlay(results: &[(String, RunResult)]) -> String {
 }
 
 /// The charts of several named measurements of one load, with a curve for each.
-pub fn overlaid(loads: &[(&str, &Load)]) -> String {
+pub fn overlaid<'a>(loads: &[(&'a str, &Load)]) -> String {
     let [(_, first), _, ..] = loads else { return String::new() };
     let doubtful = loads.iter().filter(|(_, load)| !load.caveats().is_empty());
     let caveats: Vec<String> =
@@ -85,20 +86,41 @@ pub fn overlaid(loads: &[(&str, &Load)]) -> String {
     let chart = |&part: &Access| {
         let latencies: Vec<Spread> =
             loads.iter().map(|(_, load)| load.latency_of(part, Kind::Corrected)).collect();
-        let legend: Vec<(&str, &str)> = SERIES.into_iter().zip(loads.iter().map(|(name, _)| *name)).collect();
-        let curves: Vec<_> =
-            legend.iter().zip(&latencies).map(|(&(class, name), latency)| (class, name, latency)).collect();
-        let name = part.of_load(&first.name);
-        (!latencies.iter().any(Spread::is_empty))
-            .then(|| figure(&name, &legend, &draw(&name, &curves), &caveats))
+        if latencies.iter().any(Spread::is_empty) {
+            return None;
+        }
+        let series = SERIES.into_iter().zip(loads).zip(&latencies);
+        let lines: Vec<_> = series.map(|((class, (name, _)), latency)| (class, *name, latency)).collect();
+        let places = places(&lines);
+        let with_range = |((name, load), all): (&(&'a str, &Load), &Spread)| {
+            let alone =
+                |phase| Load { phases: vec![phase], ..(*load).clone() }.latency_of(part, Kind::Corrected);
+            let repeats = Vec::from_iter(load.phases.iter().copied().map(alone).filter(|it| !it.is_empty()));
+            let point = |&x: &f64| {
+                Point::new(x, all.ms(percent_of(x)), repeats.iter().map(|it| it.ms(percent_of(x))))
+            };
+            (*name, places.iter().map(point).collect())
+        };
+        let curves = Curves(loads.iter().zip(&latencies).map(with_range).collect());
+        let title = format!("Latency distribution: {}", part.of_load(&first.name));
+        let plot = draw(&title, &lines, &curves) + &curves.data(["percentile", "ms"], percent_of);
+        Some(figure(&title, &curves.legend(), &plot, &caveats))
     };
     first.parts().iter().filter_map(chart).collect()
 }
 
-fn draw(name: &str, curves: &[(&str, &str, &Spread)]) -> String {
+/// The positions of the points, in nines.
+fn places(curves: &[(&str, &str, &Spread)]) -> Vec<f64> {
     let most = curves.iter().map(|(_, _, latency)| latency.all().0.len()).max().unwrap_or(1);
     // With n samples, percentiles beyond 1 - 1/n cannot be resolved.
     let nines = (most.max(10) as f64).log10().clamp(1.0, NINES_MAX);
+    let steps = (nines * f64::from(POINTS_PER_NINE)).ceil() as u32;
+    (0..=steps).map(|step| nines.min(f64::from(step) / f64::from(POINTS_PER_NINE))).collect()
+}
+
+fn draw(name: &str, curves: &[(&str, &str, &Spread)], ranges: &Curves) -> String {
+    let places = places(curves);
+    let nines = places[places.len() - 1];
     let area = Area { left: 54.0, top: 26.0, right: WIDTH - 14.0, bottom: HEIGHT - 44.0 };
     let x = Scale::linear((0.0, nines), (area.left, area.right));
     let ends = curves.iter().fold((f64::INFINITY, 0.0_f64), |(low, high), (_, _, latency)| {
@@ -121,9 +143,7 @@ fn draw(name: &str, curves: &[(&str, &str, &Spread)]) -> String {
         .filter(|(place, _)| *place <= nines)
         .collect();
     panel.x_axis("percentile", &ticks);
-    let steps = (nines * f64::from(POINTS_PER_NINE)).ceil() as u32;
-    let places: Vec<f64> =
-        (0..=steps).map(|step| nines.min(f64::from(step) / f64::from(POINTS_PER_NINE))).collect();
+    ranges.draw_ranges(&mut panel);
     for (class, series, latency) in curves.iter().rev() {
         let points: Vec<(f64, f64)> =
             places.iter().map(|&place| (place, latency.ms(percent_of(place)))).collect();

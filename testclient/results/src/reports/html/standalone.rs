@@ -9,6 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
+use super::curves::DATA_TAGS;
 use super::svg::width_of;
 
 const MARGIN: f64 = 12.0;
@@ -18,7 +19,8 @@ const SAMPLE_WIDTH: f64 = 32.0;
 /// The most characters of a file name's stem.
 const NAME_CHARS_MAX: usize = 120;
 
-/// Writes a file into `directory` for each figure of `page`, which this module's siblings have drawn.
+/// Writes a file into `directory` for each figure of `page`, which this module's siblings have drawn. A chart that compares
+/// variants also gets its figures as CSV.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -27,7 +29,8 @@ pub fn write_charts(directory: &Path, page: &str) -> Result<()> {
     let mut names = BTreeSet::new();
     for section in page.split("<h2>") {
         let heading = section.split_once("</h2>").map_or("", |(heading, _)| heading);
-        for (title, text) in section.split("<figure>").skip(1).filter_map(chart) {
+        for figure in section.split("<figure>").skip(1) {
+            let Some((title, text)) = chart(figure) else { continue };
             let words =
                 [heading, title].into_iter().flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric()));
             let mut stem = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-").to_lowercase();
@@ -36,7 +39,11 @@ pub fn write_charts(directory: &Path, page: &str) -> Result<()> {
             let name =
                 std::iter::once(format!("{stem}.svg")).chain(numbered).find(|it| names.insert(it.clone()));
             let path = directory.join(name.expect("numbers do not end"));
-            fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+            let data = between(figure, DATA_TAGS[0], DATA_TAGS[1])
+                .map(|csv| (path.with_extension("csv"), unescape(csv)));
+            for (path, text) in data.into_iter().chain([(path, text)]) {
+                fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+            }
         }
     }
     Ok(())
@@ -83,6 +90,11 @@ fn style() -> String {
     colours.fold(include_str!("chart.css").to_owned(), |style, (name, colour)| {
         style.replace(&format!("var({})", name.trim()), colour.trim())
     })
+}
+
+fn unescape(html: &str) -> String {
+    let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&#39;", "'"), ("&amp;", "&")];
+    entities.into_iter().fold(html.to_owned(), |text, (entity, letter)| text.replace(entity, letter))
 }
 
 fn between<'a>(text: &'a str, from: &str, to: &str) -> Option<&'a str> {

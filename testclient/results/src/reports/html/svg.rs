@@ -156,6 +156,31 @@ impl Panel {
         let _ = write!(self.body, r#"<path class="{class}" data-series="{}" d="{path}"/>"#, escape(series));
     }
 
+    /// Shades the area between the lowest and highest figure at each x. A figure that is not finite leaves a gap.
+    pub fn range(&mut self, class: &str, series: &str, points: &[(f64, [f64; 2])]) {
+        let mut path = String::new();
+        for run in
+            points.split(|(_, ends)| !ends.iter().all(|end| end.is_finite())).filter(|run| !run.is_empty())
+        {
+            let outline = run
+                .iter()
+                .map(|(x, [low, _])| (x, low))
+                .chain(run.iter().rev().map(|(x, [_, high])| (x, high)));
+            for (place, (x, y)) in outline.enumerate() {
+                let _ = write!(
+                    path,
+                    "{}{:.1} {:.1}",
+                    if place == 0 { 'M' } else { 'L' },
+                    self.x.at(*x),
+                    self.y.at(*y)
+                );
+            }
+            path += "z";
+        }
+        let _ =
+            write!(self.body, r#"<path class="range-{class}" data-series="{}" d="{path}"/>"#, escape(series));
+    }
+
     /// Draws a straight line between two points in SVG coordinates.
     pub fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64)) {
         let ((x1, y1), (x2, y2)) = (from, to);

@@ -1,10 +1,11 @@
 //! Charts that overlay the variants of an experiment: goodput and latency over time, and the latency distribution.
 
+use super::curves::{Curves, Point};
 use super::svg::{Area, Panel, Scale};
 use super::timeline::{bands, short_rate};
-use super::{SERIES, distribution, drawing, figure};
+use super::{distribution, drawing, figure};
 use crate::reports::digest::{Load, capitalised};
-use crate::result::{Event, Second};
+use crate::result::{Event, Phase, Second};
 use crate::statistics::Estimate;
 use crate::words;
 
@@ -37,17 +38,18 @@ fn over_time(
 ) -> String {
     let seconds = variants[0].1.first().window_seconds.round().max(1.0) as usize;
     let step = seconds.div_ceil(POINTS_MAX);
-    let curve = |load: &Load| {
-        let point = |at: usize| {
-            let some = load.phases.iter().flat_map(|phase| phase.seconds_by_start.iter().skip(at).take(step));
-            let figures: Vec<f64> = some.map(of).filter(|it| !is_latency || 0.0 < *it).collect();
-            (at as f64 + step as f64 / 2.0, Estimate::of(&figures).map_or(f64::NAN, |it| it.median))
+    let median = |figures: &[f64]| Estimate::of(figures).map_or(f64::NAN, |it| it.median);
+    let point = |load: &Load, at: usize| {
+        let of_repeat = |phase: &&Phase| {
+            let figures = phase.seconds_by_start.iter().skip(at).take(step).map(of);
+            median(&Vec::from_iter(figures.filter(|it| !is_latency || 0.0 < *it)))
         };
-        (0..seconds).step_by(step).map(point).collect::<Vec<_>>()
+        let repeats = Vec::from_iter(load.phases.iter().map(of_repeat).filter(|it| it.is_finite()));
+        Point::new(at as f64 + step as f64 / 2.0, median(&repeats), repeats.iter().copied())
     };
-    let curves: Vec<_> = variants.iter().map(|(_, load)| curve(load)).collect();
-    let figures = || curves.iter().flatten().map(|(_, figure)| *figure);
-    let (low, high) = (figures().fold(f64::INFINITY, f64::min), figures().fold(0.0, f64::max));
+    let curve = |load: &Load| (0..seconds).step_by(step).map(|at| point(load, at)).collect();
+    let curves = Curves(variants.iter().map(|(name, load)| (*name, curve(load))).collect());
+    let (low, high) = curves.ends();
     let area = Area { left: 54.0, top: 26.0, right: WIDTH - 14.0, bottom: HEIGHT - 44.0 };
     let (x, places) =
         (Scale::linear((0.0, seconds as f64), (area.left, area.right)), (area.bottom, area.top));
@@ -68,10 +70,13 @@ fn over_time(
     let ticks: Vec<_> =
         x.ticks(6).into_iter().filter(|at| at.fract() == 0.0).map(|at| (at, at.to_string())).collect();
     panel.x_axis("second in which the request was sent", &ticks);
-    let legend: Vec<(&str, &str)> = SERIES.into_iter().zip(variants.iter().map(|(name, _)| *name)).collect();
-    legend.iter().zip(&curves).for_each(|((class, name), points)| panel.curve(class, name, points));
+    curves.draw_ranges(&mut panel);
+    curves.draw_lines(&mut panel);
     panel.base();
     let title = format!("{title} over time");
-    let notes: Vec<String> = events.iter().map(|event| format!("Shaded: {}", event.kind)).collect();
-    figure(&title, &legend, &drawing("variants", "small", (WIDTH, HEIGHT), &title, &[], &panel.body), &notes)
+    let mut legend = curves.legend();
+    legend.extend(events.iter().map(|event| ("bar-fault", event.kind.as_str())));
+    let data = curves.data(["second", if is_latency { "median_ms" } else { "median_per_s" }], |x| x);
+    let plot = drawing("variants", "small", (WIDTH, HEIGHT), &title, &[], &panel.body);
+    figure(&title, &legend, &(plot + &data), &[])
 }
