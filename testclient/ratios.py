@@ -33,6 +33,14 @@ GROUPS = {
         "n15-d64-mtu": "15 nodes, MTU 1500",
         "strict-redis": "3 nodes, strict mode",
     },
+    "Calls of 64 unsorted keys in Rust, against Redis": {
+        "calls-n3": "Half reads, 3 nodes",
+        "calls-n6": "Half reads, 6 nodes",
+        "calls-n15": "Half reads, 15 nodes",
+        "read-calls-n3": "Only reads, 3 nodes",
+        "read-calls-n6": "Only reads, 6 nodes",
+        "read-calls-n15": "Only reads, 15 nodes",
+    },
     "One request per datagram, against Redis": {
         "n1-d1-c256": "1 node, 256 clients",
         "n15-d1-c64": "15 nodes, routed clients",
@@ -68,6 +76,11 @@ GROUPS = {
         "join-100": "A join, 100 B",
         "restart-1k": "A restart, 1,000 B",
         "restart-100": "A restart, 100 B",
+        **{
+            f"{tool}-{size}": f"{label}, {keys} keys"
+            for tool, label in (("export", "An export"), ("load", "A load"), ("snapshot", "A snapshot"), ("restore", "A restore"))
+            for size, keys in (("small", "1,000"), ("large", "60,000"))
+        },
     },
     "The memcached port, against Redis behind twemproxy": {
         "application-memcached proxied": "90% reads, 3 nodes",
@@ -91,7 +104,20 @@ GROUPS = {
         "django-get-50k": "Django get, 50 KB",
         "django-get-many": "Django get_many, 4 KB",
         "rust-pipeline": "Rust pipeline",
+        "rust-reads": "Rust pipeline, only reads",
         "rust-tasks": "Rust, 256 async tasks",
+    },
+    "Locks and cache writes, against Redis without WAIT": {
+        "python-lock": "Python lock",
+        "python-lock-contended": "Python lock, 8 threads",
+        "rust-lock": "Rust lock",
+        "python-fill-100": "Python get_or_set, 100 B",
+        "python-fill-50k": "Python get_or_set, 50 KB",
+        "django-fill": "Django get_or_set, 4 KB",
+        "django-set-100": "Django set, 100 B",
+        "django-set-50k": "Django set, 50 KB",
+        "django-set-many": "Django set_many, 4 KB",
+        "django-incr": "Django incr",
     },
     "Writes on one node, against Redis": {
         "sync-d16": "Fsynced, batches of 16",
@@ -103,6 +129,8 @@ GROUPS = {
     },
     "Against memcached": {
         "java-4k": "Java, 32 threads, 3 nodes vs. 1",
+        "java-lock": "Java lock, 3 nodes vs. 1",
+        "expiring-sets": "Sets with a TTL of 1 s",
         "full-cache": "Sets into a full cache",
         "disk-get": "Gets from disk, vs. extstore",
         "get-4k": "Gets of 4 KB",

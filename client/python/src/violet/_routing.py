@@ -67,6 +67,8 @@ if TYPE_CHECKING:
 
 # A replica is as good as the best one if it has this share of its keys.
 _COVER_SHARE_MIN = 0.7
+# With at most this many members, counting their keys costs more than it saves.
+_COVERED_IN_ORDER_MAX = 8
 
 
 class _Placement:
@@ -84,6 +86,7 @@ class _Placement:
         self.members = [member if is_alive else None for member, is_alive in _member_list(table, listed)]
         self.is_fully_replicated = count <= self.replicas
         self.servers = {member.address: member for member in self.members if member}
+        self.in_own_order = _RANDOM.sample(list(self.servers.values()), len(self.servers))
         # The addresses of the live replicas of recent keys, and of each set of members.
         self.of_key: Dict[bytes, FrozenSet[Any]] = {}
         self.of_indices: Dict[Tuple[int, ...], FrozenSet[Any]] = {}
@@ -315,7 +318,6 @@ class _Router:
     def __init__(self) -> None:
         self.placement: Optional[_Placement] = None
         self.requests = 0
-        self.order = _RANDOM.random()
         self.fetch_from = -math.inf
         self.hashes: Dict[bytes, int] = {}
         self.uses: Dict[bytes, int] = {}
@@ -418,18 +420,21 @@ class _Router:
         """
         now, parts = time.perf_counter(), {}
         connected = {one.server.address for one in client._stream_pool().streams}
-        tiers = [connected, placement.servers.keys() - connected]
-        for tier in (sorted(tier, key=lambda address: hash((self.order, address))) for tier in tiers):
-            servers = map(placement.servers.get, tier) if groups else ()
-            choices = [server.address for server in servers if server and client._is_preferred(server, now)]
+        is_small = len(placement.servers) <= _COVERED_IN_ORDER_MAX
+        for is_connected in (True, False):
+            choices = [one for one in placement.in_own_order if (one.address in connected) == is_connected]
+            choices = [one.address for one in choices if groups and client._is_preferred(one, now)]
             while groups and choices:
-                held = collections.Counter(itertools.chain.from_iterable(groups))
-                enough = max(1, _COVER_SHARE_MIN * max(map(held.__getitem__, choices)))
-                best = next((address for address in choices if enough <= held[address]), None)
-                if best is None or (best not in connected and _ROUTED_STREAMS_MAX <= len(connected)):
-                    break
-                connected.add(best)
-                parts[best] = [place for taken in [it for it in groups if best in it] for place in groups.pop(taken)]
+                best = choices[0]
+                if not is_small:
+                    held = collections.Counter(itertools.chain.from_iterable(groups))
+                    enough = _COVER_SHARE_MIN * max(map(held.__getitem__, choices))
+                    best = next(address for address in choices if enough <= held[address])
+                choices.remove(best)
+                taken = [addresses for addresses in groups if best in addresses]
+                if taken and (is_connected or len(connected) < _ROUTED_STREAMS_MAX):
+                    connected.add(best)
+                    parts[best] = list(itertools.chain.from_iterable(map(groups.pop, taken)))
         return parts
 
     def choose(self, client: _BaseClient, addresses: Collection[Any], now: float) -> Optional[_Server]:
