@@ -103,6 +103,7 @@ pages! {
     examples_in_backup: "docs/backup.md",
     #[ignore = "needs Redis, memcached and their Python clients"]
     examples_in_moving_in_needs_exporters: "docs/moving-in.md",
+    examples_in_latency: "docs/latency.md",
     examples_in_upgrades: "docs/upgrades.md",
     #[ignore = "needs curl"]
     examples_in_security_needs_curl: "docs/security.md",

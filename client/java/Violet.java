@@ -1376,7 +1376,7 @@ public final class Violet implements AutoCloseable {
         }
 
         /**
-         * Frees the lock, also on an interrupted thread, or leaves that to its TTL if no server answers. Throws {@link
+         * Frees the lock, also on an interrupted thread, and in the background if no server answers. Throws {@link
          * LockLostException} if it was not held.
          */
         @Override
@@ -4881,12 +4881,21 @@ public final class Violet implements AutoCloseable {
         private static final long POLL_MIN_MS = 2;
         private static final long POLL_MAX_MS = 50;
         private static final Duration LONGEST = Duration.ofDays(36_500);
+        /** A cleanup looks for so long for an unanswered write that executes late. */
+        private static final long LATE_WRITE_MAX_MS = 2_000;
+        private static final long CLEANUP_PAUSE_MAX_MS = 500;
+        /** An interrupted caller waits so long for its cleanup, because it may be about to close the client. */
+        private static final long CLEANUP_WAIT_MS = 50;
+        /** Limits the running cleanups. Further locks are left to their TTL. */
+        private static final Semaphore CLEANUPS = new Semaphore(256);
 
         private final Violet client;
         private final byte[] key;
         private final byte[] owner = Bytes.utf8(UUID.randomUUID().toString());
         private OptionalLong token = OptionalLong.empty();
         private long heldUntilMs;
+        /** No write of the lock outlasts this time. */
+        private long storedUntilMs = Long.MIN_VALUE;
         /** The stored token may differ from {@link #token}, because a write was not answered. */
         private boolean isInDoubt;
         private boolean isReleased;
@@ -4897,6 +4906,15 @@ public final class Violet implements AutoCloseable {
         }
 
         void acquire(Duration ttl, Duration timeout) {
+            try {
+                await(ttl, timeout);
+            } catch (RuntimeException error) {
+                cleanUpIfLeft();
+                throw error;
+            }
+        }
+
+        private void await(Duration ttl, Duration timeout) {
             if (timeout.isNegative()) {
                 throw new IllegalArgumentException("the timeout is " + timeout + "; it must not be negative");
             }
@@ -4924,7 +4942,7 @@ public final class Violet implements AutoCloseable {
         }
 
         void extend(Duration ttl) {
-            if (token.isEmpty() || !renew(ttl)) {
+            if (isReleased || token.isEmpty() || !renew(ttl)) {
                 throw new LockLostException();
             }
         }
@@ -4942,6 +4960,7 @@ public final class Violet implements AutoCloseable {
                 for (int writes = 0; writes < WRITES_MAX && token.isPresent(); writes++) {
                     try {
                         if (client.removeItem(key, token.getAsLong())) {
+                            token = OptionalLong.empty();
                             return;
                         }
                     } catch (TimedOutException | OverloadedException unanswered) {
@@ -4951,10 +4970,12 @@ public final class Violet implements AutoCloseable {
                     findToken();
                 }
             } catch (TimedOutException | OverloadedException unanswered) {
-                // The TTL frees it.
+                mayHaveHeld = true;
+            } catch (InterruptedCallException interrupt) {
+                isInDoubt = true;
                 mayHaveHeld = true;
             } finally {
-                token = OptionalLong.empty();
+                cleanUpIfLeft();
                 if (wasInterrupted) {
                     Thread.currentThread().interrupt();
                 }
@@ -4962,6 +4983,48 @@ public final class Violet implements AutoCloseable {
             // It may also have expired while the removal was under way.
             if (!(wasValid && (mayHaveHeld || heldUntilMs <= Clock.nowMs()))) {
                 throw new LockLostException();
+            }
+        }
+
+        /** Hands this lease to a thread that removes the lock, if that may be stored although nobody holds it. */
+        private void cleanUpIfLeft() {
+            if ((token.isEmpty() && !isInDoubt) || !CLEANUPS.tryAcquire()) {
+                return;
+            }
+            Thread cleanup = new Thread(this::cleanUp, "violet-lock-cleanup");
+            cleanup.setDaemon(true);
+            cleanup.start();
+            if (Thread.interrupted()) {
+                try {
+                    cleanup.join(CLEANUP_WAIT_MS);
+                } catch (InterruptedException again) {
+                    // The cleanup goes on by itself.
+                }
+                Thread.currentThread().interrupt();
+            }
+        }
+
+        /** Removes the lock as soon as the cluster answers. */
+        private void cleanUp() {
+            long lateUntilMs = Clock.nowMs() + LATE_WRITE_MAX_MS;
+            try {
+                for (long pauseMs = POLL_MIN_MS; Clock.nowMs() < storedUntilMs + LATE_WRITE_MAX_MS; ) {
+                    try {
+                        boolean isLast = lateUntilMs <= Clock.nowMs();
+                        OptionalLong stored = storedToken();
+                        if ((stored.isEmpty() || client.removeItem(key, stored.getAsLong())) && isLast) {
+                            return;
+                        }
+                    } catch (TimedOutException | OverloadedException unanswered) {
+                        // The next round tries again.
+                    }
+                    Thread.sleep(pauseMs);
+                    pauseMs = Math.min(2 * pauseMs, CLEANUP_PAUSE_MAX_MS);
+                }
+            } catch (InterruptedException | RuntimeException error) {
+                // Any other error, such as that of a closed client, is final.
+            } finally {
+                CLEANUPS.release();
             }
         }
 
@@ -4974,6 +5037,7 @@ public final class Violet implements AutoCloseable {
             for (int writes = 0; writes < WRITES_MAX; writes++) {
                 long startedMs = Clock.nowMs();
                 heldUntilMs = Math.min(heldUntilMs, startedMs + ttl.toMillis());
+                storedUntilMs = Math.max(storedUntilMs, startedMs + ttl.toMillis() + allowanceMs);
                 OptionalLong written = write(Value.of(owner).ttl(ttl.plusMillis(allowanceMs)));
                 if (written.isEmpty()) {
                     findToken();
@@ -5008,8 +5072,12 @@ public final class Violet implements AutoCloseable {
 
         /** Follows a write that has failed or was not answered. */
         private void findToken() {
-            Item item = isInDoubt ? client.getItem(key).orElse(null) : null;
-            token = item != null && Arrays.equals(item.value(), owner) ? OptionalLong.of(item.token()) : OptionalLong.empty();
+            token = isInDoubt ? storedToken() : OptionalLong.empty();
+        }
+
+        private OptionalLong storedToken() {
+            Item item = client.getItem(key).orElse(null);
+            return item != null && Arrays.equals(item.value(), owner) ? OptionalLong.of(item.token()) : OptionalLong.empty();
         }
     }
 

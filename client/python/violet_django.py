@@ -8,6 +8,8 @@ IGNORE_EXCEPTIONS, as in django-redis, a read misses instead, and a write report
 
 Signed 64-bit integers are stored as Violet's decimal counters, in two's complement, so that one atomic increment
 modulo 2**64 serves both directions. All other values are pickled.
+
+`DualWriteCache` writes to another backend and to Violet, while a site moves in.
 """
 
 # Django is not a dependency of the client, and has no type annotations.
@@ -21,18 +23,22 @@ import logging
 import operator
 import os
 import pickle
+import re
 import socket
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Callable, TypeVar, cast
+from urllib.parse import urlsplit
 
 from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.core.cache import caches
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 import violet
 
-__all__ = ["VioletCache"]
+__all__ = ["DualWriteCache", "VioletCache"]
 
 #: Django discards a session whose read fails, so the default outlasts a failover by far.
 _DEADLINE_SECONDS = 5.0
@@ -48,6 +54,9 @@ _IGNORED_OPTIONS = ("max_entries", "cull_frequency")
 _LOOKUP_PAUSE_SECONDS = 1.0
 #: A slow resolver gets a pause of so many times its delay, so that it takes little of a worker's time.
 _LOOKUP_PAUSE_FACTOR = 4
+#: How often a dual write copies a key that keeps changing, and how often it sends a write that Violet did not answer.
+_COPIES_MAX, _ATTEMPTS_MAX = 16, 3
+_MISSING = object()
 
 _LOGGER = logging.getLogger("violet.django")
 _Method = TypeVar("_Method", bound=Callable[..., Any])
@@ -163,6 +172,29 @@ class VioletCache(BaseCache):
             raise ValueError(f"the cache has no key {key!r}")
         return _signed(counter)
 
+    def get_or_set(
+        self, key: object, default: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """One caller of all processes runs a callable `default`, and the others wait up to 10 s for its value."""
+        ttl = self.get_backend_timeout(timeout)
+        if ttl == 0 or not callable(default):
+            return super().get_or_set(key, default, timeout, version)
+        computed, is_computing = _MISSING, False
+
+        def compute() -> bytes:
+            nonlocal computed, is_computing
+            is_computing = True
+            computed, is_computing = default(), False
+            return _encode(computed)
+
+        try:
+            return _decode(self.client.get_or_set(self._item_key(key, version), compute, ttl=ttl))
+        except violet.VioletError as error:
+            if is_computing:
+                raise
+            self._raise_unless_ignored(error)
+        return default() if computed is _MISSING else computed
+
     def get_many(self, keys: Iterable[object], version: int | None = None) -> dict[Any, Any]:
         """Returns the keys that exist, with their values."""
         keys = list(keys)
@@ -204,7 +236,14 @@ class VioletCache(BaseCache):
         for page in self.client.scan_pages(self._namespace):
             self.client.remove_many(page.keys)
 
-    # The other async methods are inherited. These four would lose increments or take one round trip per key.
+    # The other async methods are inherited. These would lose increments, recompute in each caller, or take one round
+    # trip per key.
+
+    async def aget_or_set(
+        self, key: object, default: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """Runs `get_or_set` on a thread of its own, because it may wait."""
+        return await sync_to_async(self.get_or_set, thread_sensitive=False)(key, default, timeout, version)
 
     async def aincr(self, key: object, delta: int = 1, version: int | None = None) -> int:
         """Runs `incr` outside the event loop."""
@@ -254,6 +293,130 @@ class VioletCache(BaseCache):
             return whole
         digest = _digest(whole)
         return whole[: violet.ITEM_KEY_BYTES_MAX - len(digest)] + digest
+
+
+class DualWriteCache(BaseCache):
+    """Writes to an old cache, which decides each result, and then copies the key to a `VioletCache`.
+
+    OPTIONS has the aliases of both as OLD and NEW, and as READ_FROM the one that serves reads.
+    """
+
+    def __init__(self, _: object, params: dict[str, Any]) -> None:
+        super().__init__(params)
+        options = params.get("OPTIONS", {})
+        old, new, source = (options.get(name) for name in ("OLD", "NEW", "READ_FROM"))
+        if not {old, new} <= settings.CACHES.keys() or source not in (old, new):
+            raise ImproperlyConfigured("DualWriteCache needs the aliases OLD and NEW, and one of them as READ_FROM")
+        self._old, self._new, self._source = caches[old], caches[new], caches[source]
+        self._backend, location = settings.CACHES[old]["BACKEND"].lower(), settings.CACHES[old].get("LOCATION", "")
+        self._servers = re.split("[;,]", location) if isinstance(location, str) else list(location)
+        if not isinstance(self._new, VioletCache) or self._old.make_key("key") != self._new.make_key("key"):
+            raise ImproperlyConfigured("NEW must be a VioletCache with the KEY_PREFIX, VERSION and KEY_FUNCTION of OLD")
+        if "redis" in self._backend and len(self._servers) > 1:
+            raise ImproperlyConfigured("a replica's reads may be outdated; give OLD only the LOCATION of the primary")
+        if getattr(self._old, "_ignore_exceptions", False) or getattr(self._old, "_options", {}).get("ignore_exc"):
+            raise ImproperlyConfigured("an outage of OLD would delete keys in NEW; stop ignoring the errors of OLD")
+        self.version, self.default_timeout = self._old.version, self._old.default_timeout
+
+    def get(self, key: object, default: Any = None, version: int | None = None) -> Any:
+        """Reads from READ_FROM."""
+        return self._source.get(key, default, version=version)
+
+    def get_many(self, keys: Iterable[object], version: int | None = None) -> dict[Any, Any]:
+        """Reads from READ_FROM."""
+        return self._source.get_many(keys, version=version)
+
+    def set(self, key: object, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        """Stores a value in both."""
+        self._old.set(key, value, self._timeout(timeout), version=version)
+        self._copy(key, version, self._timeout(timeout))
+
+    def add(self, key: object, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Stores a value in both, if the old cache lacks the key."""
+        if is_added := self._old.add(key, value, self._timeout(timeout), version=version):
+            self._copy(key, version, self._timeout(timeout))
+        return is_added
+
+    def touch(self, key: object, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        """Replaces the TTL in both."""
+        existed = self._old.touch(key, self._timeout(timeout), version=version)
+        self._copy(key, version, self._timeout(timeout))
+        return existed
+
+    def incr(self, key: object, delta: int = 1, version: int | None = None) -> int:
+        """Adds atomically in the old cache, and copies the result."""
+        try:
+            return self._old.incr(key, delta, version=version)
+        finally:
+            self._copy(key, version, _MISSING)
+
+    async def aincr(self, key: object, delta: int = 1, version: int | None = None) -> int:
+        """Runs `incr` outside the event loop."""
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    def delete(self, key: object, version: int | None = None) -> bool:
+        """Removes a key from both. Violet comes first too, so that its outage cannot leave the key only there."""
+        self._write(self._new._item_key(key, version), None, None)
+        existed = self._old.delete(key, version=version)
+        self._copy(key, version, _MISSING)
+        return bool(existed)
+
+    def clear(self) -> None:
+        """Clears both."""
+        self._old.clear()
+        self._new.clear()
+
+    def _timeout(self, timeout: float | None) -> float | None:
+        return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+
+    def _copy(self, key: object, version: int | None, timeout: Any) -> None:
+        """Copies until a later read of the old cache finds the same. Concurrent writers thus leave both equal."""
+        item_key, copied = self._new._item_key(key, version), _MISSING
+        for _ in range(_COPIES_MAX):
+            value = self._old.get(key, _MISSING, version=version)
+            stored = None if value is _MISSING else _encode(value)
+            if stored == copied:
+                return
+            if stored is not None and (timeout is _MISSING or copied is not _MISSING):
+                timeout = self._remaining_ttl(key, version)
+            self._write(item_key, stored, None if stored is None else self._new.get_backend_timeout(timeout))
+            copied = stored
+
+    def _write(self, item_key: bytes, stored: bytes | None, ttl: float | None) -> None:
+        for attempts_left in reversed(range(_ATTEMPTS_MAX)):
+            try:
+                if stored is None or ttl == 0 or len(stored) > violet.LARGE_VALUE_BYTES_MAX:
+                    self._new.client.remove(item_key)
+                else:
+                    self._new.client.set(item_key, stored, ttl=ttl)
+                return
+            except (violet.TimedOut, violet.Overloaded):
+                if not attempts_left:
+                    raise
+
+    def _remaining_ttl(self, key: object, version: int | None) -> float | None:
+        """Django's interface has no call for it, so this asks each kind of backend in its own way."""
+        name = str(self._old.make_key(key, version=version))
+        if hasattr(self._old, "ttl"):
+            return self._old.ttl(key, version=version)
+        if "redis" in self._backend:
+            ttl_ms = self._old._cache.get_client(name, write=True).pttl(name)
+            return None if ttl_ms == -1 else ttl_ms / 1000
+        for server in self._servers if "memcache" in self._backend else []:
+            with _connect_to_memcached(server.strip()) as connection, connection.makefile("rb") as replies:
+                connection.sendall(b"mg %s t u\r\n" % name.encode())
+                if found := re.match(rb"HD t(-?\d+)", replies.readline()):
+                    return None if found[1] == b"-1" else int(found[1])
+        return self.default_timeout
+
+
+def _connect_to_memcached(server: str) -> socket.socket:
+    if server.startswith(("unix:", "/")):
+        connection = socket.socket(socket.AF_UNIX)
+        connection.connect(server[server.index("/") :])
+        return connection
+    parts = urlsplit("//" + server)
+    return socket.create_connection((parts.hostname, parts.port or 11211), _DEADLINE_SECONDS)
 
 
 def _digest(data: bytes) -> bytes:

@@ -4,6 +4,7 @@
 //! conditional on its token, so they never touch another holder's lock.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::blocking::{Client, Error};
@@ -18,6 +19,12 @@ const WRITES_MAX: usize = 8;
 /// The bounds of the pause between two attempts of a waiter.
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
+/// A cleanup looks for so long for an unanswered write that executes late.
+const LATE_WRITE_MAX: Duration = Duration::from_secs(2);
+const CLEANUP_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The running cleanups. Further locks are left to their TTL.
+static CLEANUPS: AtomicUsize = AtomicUsize::new(0);
+const CLEANUPS_MAX: usize = 256;
 
 /// A held lock, which is released when it is dropped. It dereferences to its [`Client`], for the calls that it protects.
 #[must_use = "dropping the guard releases the lock"]
@@ -30,6 +37,9 @@ pub struct Lock<'a> {
     lease: (Instant, Duration),
     /// The stored token may differ from `token`, because a write was not answered.
     is_in_doubt: bool,
+    /// The longest TTL of any write.
+    ttl_max: Duration,
+    is_released: bool,
 }
 
 impl Client {
@@ -51,8 +61,16 @@ impl Client {
         let (started, mut pause) = (Instant::now(), POLL_MIN);
         let owner = format!("{:032x}", u128::from_le_bytes(random::bytes()));
         let lease = (started, Duration::ZERO);
-        let mut lock =
-            Lock { client: self, key: key.to_vec(), owner, token: None, lease, is_in_doubt: false };
+        let mut lock = Lock {
+            client: self,
+            key: key.to_vec(),
+            owner,
+            token: None,
+            lease,
+            is_in_doubt: false,
+            ttl_max: Duration::ZERO,
+            is_released: false,
+        };
         loop {
             let error = match lock.renew(ttl) {
                 Ok(true) => return Ok(lock),
@@ -77,14 +95,13 @@ impl Lock<'_> {
         if self.token.is_some() && self.renew(ttl)? { Ok(()) } else { Err(ItemError::LockLost) }
     }
 
-    /// Frees the lock, or leaves that to its TTL if no server answers. Dropping it does the same, but hides the error.
+    /// Frees the lock, on a thread of its own if no server answers now. Dropping it does the same, but hides the error.
     ///
     /// # Errors
     /// [`ItemError::LockLost`] if it had expired or was removed, so that another holder may have run meanwhile.
     pub fn release(mut self) -> Result<(), ItemError> {
         let was_valid = self.is_valid();
         let removed = self.remove_own();
-        self.token = None;
         match removed {
             Err(error) if is_unanswered(&error) => was_valid.then_some(()).ok_or(ItemError::LockLost),
             // It has expired while the removal was under way.
@@ -100,12 +117,13 @@ impl Lock<'_> {
     /// Fails with the error of an unanswered write if it is unknown whether the lock was held.
     fn remove_own(&mut self) -> Result<(), ItemError> {
         let mut failure = ItemError::LockLost;
+        self.is_released = true;
         for _ in 0..WRITES_MAX {
             let Some(token) = self.token else { break };
             match self.client.compare_and_remove(&self.key, token) {
                 Err(error) if is_unanswered(&error) => (failure, self.is_in_doubt) = (error, true),
                 Err(error) if is_unmet(&error) => {}
-                result => return result,
+                result => return result.inspect(|()| self.token = None),
             }
             self.find_token()?;
         }
@@ -120,6 +138,7 @@ impl Lock<'_> {
         let mut allowance = ALLOWANCE;
         for _ in 0..WRITES_MAX {
             let (started, stored_ttl) = (Instant::now(), ttl.saturating_add(allowance));
+            self.ttl_max = self.ttl_max.max(stored_ttl);
             self.lease.1 = self.lease.1.min(ttl.saturating_add(started - self.lease.0));
             let Some(token) = self.write(stored_ttl)? else {
                 self.find_token()?;
@@ -153,8 +172,7 @@ impl Lock<'_> {
 
     /// Follows a write that has failed or was not answered.
     fn find_token(&mut self) -> Result<(), ItemError> {
-        let item = if self.is_in_doubt { self.client.get_item(&self.key)? } else { None };
-        self.token = item.filter(|item| item.value == self.owner.as_bytes()).map(|item| item.token);
+        self.token = if self.is_in_doubt { stored_token(self.client, &self.key, &self.owner)? } else { None };
         Ok(())
     }
 }
@@ -175,9 +193,41 @@ impl DerefMut for Lock<'_> {
 
 impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        // After a failure, the TTL frees it.
-        let _ = self.remove_own();
+        if !self.is_released {
+            let _ = self.remove_own();
+        }
+        let admit = |running| (running < CLEANUPS_MAX).then_some(running + 1);
+        if (self.token.is_some() || self.is_in_doubt)
+            && CLEANUPS.fetch_update(Relaxed, Relaxed, admit).is_ok()
+        {
+            let (mut client, ttl) = (self.client.twin(), self.ttl_max);
+            let (key, owner) = (std::mem::take(&mut self.key), std::mem::take(&mut self.owner));
+            let cleanup = std::thread::Builder::new().name("violet-lock".into()).spawn(move || {
+                clean_up(&mut client, &key, &owner, ttl);
+                CLEANUPS.fetch_sub(1, Relaxed);
+            });
+            CLEANUPS.fetch_sub(cleanup.is_err().into(), Relaxed);
+        }
     }
+}
+
+/// Removes a lock that nobody holds as soon as the cluster answers, unless `ttl` passes first.
+fn clean_up(client: &mut Client, key: &[u8], owner: &str, ttl: Duration) {
+    let (started, mut pause) = (Instant::now(), POLL_MIN);
+    while started.elapsed() < ttl.saturating_add(LATE_WRITE_MAX) {
+        let is_last = LATE_WRITE_MAX <= started.elapsed();
+        let token = stored_token(client, key, owner);
+        match token.and_then(|token| token.map_or(Ok(()), |token| client.compare_and_remove(key, token))) {
+            Ok(()) if is_last => return,
+            Err(error) if !is_unanswered(&error) && !is_unmet(&error) => return,
+            _ => std::thread::sleep(pause),
+        }
+        pause = CLEANUP_PAUSE_MAX.min(2 * pause);
+    }
+}
+
+fn stored_token(client: &mut Client, key: &[u8], owner: &str) -> Result<Option<u64>, ItemError> {
+    Ok(client.get_item(key)?.filter(|item| item.value == owner.as_bytes()).map(|item| item.token))
 }
 
 /// Whether a write with this error may have been executed.

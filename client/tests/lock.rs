@@ -17,6 +17,7 @@ struct Store {
     expiry: Option<Expiry>,
     /// The next write is executed, but its reply is lost.
     loses_reply: bool,
+    is_down: bool,
     lost: Option<MessageId>,
 }
 
@@ -42,7 +43,9 @@ impl Fixture {
 }
 
 fn serve(server: &Server, store: &mut Store) {
-    let Some(request) = server.receive_soon().filter(|request| Some(request.id()) != store.lost) else {
+    let Some(request) =
+        server.receive_soon().filter(|request| !store.is_down && Some(request.id()) != store.lost)
+    else {
         return;
     };
     let (command, token) = (request.item(), store.item.as_ref().map(|item| item.1));
@@ -85,6 +88,16 @@ fn unanswered_writes_are_resolved() {
     fixture.store().loses_reply = true;
     lock.release().unwrap();
     assert_eq!(fixture.store().item, None);
+}
+
+#[test]
+fn a_release_in_an_outage_is_repeated_in_the_background() {
+    let (fixture, mut client) = Fixture::start();
+    let lock = client.lock(b"k", 10 * MINUTE, MINUTE).unwrap();
+    fixture.store().is_down = true;
+    lock.release().unwrap();
+    fixture.store().is_down = false;
+    client.lock(b"k", MINUTE, MINUTE).unwrap().release().unwrap();
 }
 
 #[test]

@@ -1,4 +1,5 @@
 # Image of the static binaries: docker build -t violet -f Dockerfile BINARY_DIRECTORY
+# It needs BuildKit, the default since Docker 23. The classic builder creates the data directory for root.
 FROM scratch
 COPY violet violet-client violet-testclient /usr/bin/
 ENV PATH=/usr/bin VIOLET_DATA=/var/lib/violet

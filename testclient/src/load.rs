@@ -19,7 +19,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use violet_cli_support::text;
 use violet_client::Format;
-use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX, item};
+use violet_client::wire::{PROTOBUF_VALUE_BYTES_MAX, RAW_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 
 use self::items::ItemArguments;
 use self::words::phase_lines;
@@ -292,8 +292,7 @@ fn plans(arguments: &LoadArguments) -> Plans {
 fn contents(arguments: &LoadArguments, format: Format, seed: u64) -> Result<Contents> {
     let sizes = arguments.value_bytes.load()?;
     let bytes_max = match format {
-        _ if arguments.items.memcached => item::LARGE_VALUE_BYTES_MAX,
-        _ if arguments.items.items => item::VALUE_BYTES_MAX,
+        _ if arguments.items.protocol().is_some() => VALUE_BYTES_MAX,
         Format::Raw => RAW_VALUE_BYTES_MAX,
         Format::Protobuf => PROTOBUF_VALUE_BYTES_MAX,
     };
@@ -495,7 +494,10 @@ impl Run {
             still_there(left).iter().for_each(|text| self.progress.line(text));
         }
         done.and(written)?;
-        if let Some(how) = violet_results::reports::digest::failover(&self.result.phases) {
+        let has_retries = self.keys.items().is_none_or(|items| items.memcached_connections.is_none());
+        if let Some(how) =
+            violet_results::reports::digest::failover(&self.result.phases).filter(|_| has_retries)
+        {
             self.progress.line(&format!("Failover was {how}."));
         }
         self.progress.line(&Verdict::without_figures(&self.result).to_string());

@@ -8,6 +8,7 @@ import multiprocessing
 import os
 import socket
 import tempfile
+import time
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -47,6 +48,17 @@ class Backend(unittest.TestCase):
             file.write_text("\n".join(servers))
             for location in (servers[0], ",".join(servers), "; ".join(servers), tuple(servers), file, str(file)):
                 self.assertEqual(configured(LOCATION=location).get("key"), 1)
+
+    def test_get_or_set_has_one_recomputer(self) -> None:
+        calls = []
+
+        def compute() -> int:
+            calls.append(time.sleep(0.2))
+            return -5
+
+        with ThreadPoolExecutor(16) as pool:
+            values = set(pool.map(lambda _: cache.get_or_set("key", compute), range(16)))
+        self.assertEqual((values, len(calls), cache.incr("key")), ({-5}, 1, -4))
 
     def test_bad_settings_fail_on_first_use(self) -> None:
         for bad in (configured(LOCATION=""), configured(OPTIONS={"typo": 1}), configured(OPTIONS={"deadline": 0})):

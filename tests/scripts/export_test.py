@@ -3,14 +3,17 @@
 import base64
 import contextlib
 import getpass
+import hashlib
 import json
 import os
+import pickle
 import socket
 import subprocess
 import sys
 import tempfile
 import time
 import unittest
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pymemcache
@@ -110,6 +113,65 @@ class Export(unittest.TestCase):
         code, records, _, errors = export("memcached", servers[1])
         self.assertEqual((code, len(records)), (1, 1))
         self.assertIn("2 left out", errors)
+
+    def test_a_source_that_cannot_be_current_is_refused(self):
+        port = self.serve("redis-server --bind 127.0.0.1 --port")
+        client, url = redis.Redis("127.0.0.1", port), f"redis://127.0.0.1:{port}?decode_responses=True"
+        self.addCleanup(client.close)
+        client.mset({f"k{number}": "v" * 100 for number in range(20_000)})
+        client.set("odd", "v", ex=1_800_000_000_000)
+        code, records, *_ = export("redis", url, "--match=odd", "--prefix=db0:")
+        self.assertEqual((code, records["db0:odd"]["expires"]), (0, 2**48 - 1))
+        for change in ("CLIENT", "KILL", "TYPE", "normal"), ("REPLICAOF", "127.0.0.1", free_port()):
+            command = [sys.executable, "-B", "-m", "violet_export", "redis", url]
+            with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as running:
+                running.stdout.readline()
+                client.execute_command(*change)
+                self.assertNotIn(b'"end"', running.stdout.read())
+            self.assertEqual(running.returncode, 3)
+        code, records, _, errors = export("redis", url)
+        self.assertEqual((code, records, "is no primary" in errors), (3, {}, True))
+
+    def test_replies_fit_into_the_free_memory_and_few_keys_are_named(self):
+        port = self.serve("redis-server --bind 127.0.0.1 --port")
+        client = redis.Redis("127.0.0.1", port)
+        self.addCleanup(client.close)
+        for number in range(100):
+            client.set(f"page{number}", "v" * 20_000)
+            client.hset(f"user{number}", "name", "ann")
+        client.config_set("maxmemory", client.info("memory")["used_memory"] + 400_000)
+        code, records, _, errors = export("redis", f"redis://127.0.0.1:{port}")
+        self.assertEqual((code, len(records), errors.count(": hash\n")), (1, 100, 10))
+        self.assertGreater(client.info("commandstats")["cmdstat_mget"]["calls"], 30)
+
+    def test_outdated_copies_of_a_pool_are_left_out(self):
+        servers = [f"127.0.0.1:{self.serve(f'memcached -l 127.0.0.1 -u {getpass.getuser()} -p')}" for _ in range(2)]
+        clients = [pymemcache.Client(server, default_noreply=False) for server in servers]
+        before = time.time()
+        for client, role, ttl in zip(clients, ("admin", "guest"), (0, 600)):
+            self.addCleanup(client.close)
+            client.set_many({"role": role, "same": "v", role: "v"}, ttl)
+        clients[0].raw_command(b"md admin I")
+        code, records, _, errors = export("memcached", *servers)
+        self.assertEqual((code, sorted(records)), (1, ["guest", "same"]))
+        self.check_ttl(records["same"], before, 600)
+        self.assertIn("'role': copies that differ", errors)
+        self.assertIn(b"W", clients[0].raw_command(b"mg admin"), "the application still gets to recompute it")
+
+    def test_djangos_values_are_converted_or_refused(self):
+        port = self.serve("redis-server --bind 127.0.0.1 --port")
+        client, url = redis.Redis("127.0.0.1", port), f"redis://127.0.0.1:{port}"
+        self.addCleanup(client.close)
+        session, pickled = "shop:1:django.contrib.sessions.cacheabc", pickle.dumps({"user": 1})
+        client.mset({session: zlib.compress(pickled), "shop:1:count": -5, "other": "v"})
+        code, _, _, errors = export("redis", url)
+        self.assertEqual((code, "pass --django" in errors), (3, True))
+        code, records, *_ = export("redis", url, "--django")
+        namespace = f"django:{hashlib.sha256(b'shop').hexdigest()[:12]}:"
+        self.assertEqual((code, records[namespace + session]["value_hex"]), (1, pickled.hex()))
+        self.assertEqual(records[namespace + "shop:1:count"]["value"], str(2**64 - 5))
+        client.set(session, '{"user": 1}')
+        self.assertEqual(export("redis", url, "--django")[0], 3)
 
     def test_a_listing_may_begin_with_ok(self):
         for ending, expected in (b"END", 0), (b"ERROR locked try again later", 3):

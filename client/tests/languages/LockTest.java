@@ -26,6 +26,7 @@ final class LockTest {
             holdersExcludeEachOther(client);
             anotherHolderIsLeftAlone(client);
             anInterruptedThreadReleases(client);
+            anInterruptLeavesNoLock(client);
             Duration[] brief = {Duration.ofSeconds(1), Duration.ofSeconds(2)};
             try (Violet relayed = new Violet(relayTo(client.servers().get(0)), options.waits(brief))) {
                 unansweredWritesAreResolved(client, relayed);
@@ -62,6 +63,25 @@ final class LockTest {
             Thread.currentThread().interrupt();
         }
         check(Thread.interrupted() && client.get("interrupted").isEmpty());
+    }
+
+    private static void anInterruptLeavesNoLock(Violet client) {
+        for (int round = 0; round < 50; round++) {
+            String key = "abandoned" + round;
+            Thread holder = new Thread(() -> {
+                try {
+                    while (true) {
+                        client.lock(key, LONG, LONG).close();
+                    }
+                } catch (Violet.InterruptedCallException expected) {
+                    // That ends the round.
+                }
+            });
+            holder.start();
+            java.util.concurrent.locks.LockSupport.parkNanos(2_000_000 + 37_000L * round);
+            holder.interrupt();
+            client.lock(key, LONG, Duration.ofMinutes(1)).close();
+        }
     }
 
     private static void unansweredWritesAreResolved(Violet client, Violet relayed) {

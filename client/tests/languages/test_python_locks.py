@@ -13,7 +13,8 @@ from test_violet import KEY_FILE, SERVERS, violet
 
 
 class Faulty(violet.Client):
-    """Each write takes the next of `faults`: "lost" times out unsent, "mute" after its execution, "slow" is late."""
+    """Each write takes the next of `faults`: "lost" times out unsent, "mute" after its execution, "slow" is late,
+    and "interrupted" raises KeyboardInterrupt after its execution."""
 
     def __init__(self):
         super().__init__(SERVERS, WAITS, client_key_file=KEY_FILE)
@@ -26,6 +27,8 @@ class Faulty(violet.Client):
         result = super()._ask(operation)
         if fault == "mute":
             raise violet.TimedOut("mute")
+        if fault == "interrupted":
+            raise KeyboardInterrupt
         if fault == "slow":
             time.sleep(2)
         return result
@@ -75,7 +78,7 @@ class Locks(unittest.TestCase):
             self.client.faults = [fault]
             self.assertRaises(violet.LockLost, lock.extend)
             self.assertRaises(violet.LockLost, lock.release)
-            self.assertRaises(violet.LockTimeout, self.client.lock, self.key + str(fault), timeout=0.01)
+            self.assertRaises(violet.LockTimeout, self.client.lock, self.key + str(fault), ttl=30, timeout=0.01)
             self.assertEqual(self.client.get(self.key + str(fault)), b"other")
 
     def test_a_block_reports_a_lost_lock_unless_it_has_failed_itself(self):
@@ -97,11 +100,58 @@ class Locks(unittest.TestCase):
     def test_an_outage_fails_the_acquisition_but_not_the_release(self):
         with self.client.lock(self.key, ttl=600):
             self.client.is_down = True
-        self.assertRaises(violet.TimedOut, self.client.lock, self.key, timeout=0.01)
+        self.assertRaises(violet.TimedOut, self.client.lock, self.key, ttl=30, timeout=0.01)
         self.assertRaises(violet.TimedOut, self.client.ping)
 
+    def await_removal(self):
+        give_up_at = time.monotonic() + 60
+        while self.client.get(self.key) is not None:
+            self.assertLess(time.monotonic(), give_up_at)
+            time.sleep(0.01)
+
+    def test_a_lock_that_an_interrupt_or_an_outage_leaves_behind_is_removed(self):
+        self.client.faults = ["interrupted"]
+        self.assertRaises(KeyboardInterrupt, self.client.lock, self.key, ttl=600)
+        self.await_removal()
+        with self.client.lock(self.key, ttl=600):
+            self.client.is_down = True
+        self.client.is_down = False
+        self.await_removal()
+
+    def test_a_release_follows_the_extension_of_another_thread(self):
+        lock = self.client.lock(self.key, ttl=600)
+        item = self.client.get_item(self.key)
+        self.client.cas(self.key, item.value, item.token, ttl=600)
+        lock.release()
+        self.assertIsNone(self.client.get(self.key))
+        self.assertRaises(violet.LockLost, lock.extend)
+
+    def test_a_cancelled_task_leaves_no_lock(self):
+        class Cancelled(violet.AsyncClient):
+            async def _ask(self, operation):
+                result = await super()._ask(operation)
+                if operation._is_write and writes.pop():
+                    raise asyncio.CancelledError
+                return result
+
+        async def run():
+            async with Cancelled(SERVERS, WAITS, client_key_file=KEY_FILE) as client:
+                with self.assertRaises(asyncio.CancelledError):
+                    await client.lock(self.key, ttl=600)
+                await asyncio.get_running_loop().run_in_executor(None, self.await_removal)
+
+        writes = [False] * 8 + [True]
+        asyncio.run(run())
+
+    def test_a_waiter_computes_by_itself_after_its_timeout(self):
+        def hold_turn():
+            return self.client.get_or_set(self.key, lambda: "waiter", timeout=0.1)
+
+        self.assertEqual(self.client.get_or_set(self.key, hold_turn, timeout=10**6), b"waiter")
+        self.assertLessEqual(self.client.get_item(self.key).ttl, 300)
+
     def test_bad_durations_are_refused(self):
-        for arguments in {"ttl": None}, {"ttl": 0}, {"ttl": "1"}, {"timeout": -1}, {"timeout": float("nan")}:
+        for arguments in {"ttl": None}, {"ttl": 0}, {"ttl": "1"}, {"timeout": -1}, {"timeout": 600}, {"timeout": math.nan}:
             self.assertRaises(ValueError, self.client.lock, self.key, **arguments)
         self.assertRaises(ValueError, self.client.get_or_set, self.key, self.fail, ttl=0)
 
@@ -138,7 +188,7 @@ class Locks(unittest.TestCase):
                 async with client.lock(self.key, ttl=600) as lock:
                     await lock.extend()
                     with self.assertRaises(violet.LockTimeout):
-                        await client.lock(self.key, timeout=0.01)
+                        await client.lock(self.key, ttl=30, timeout=0.01)
                 await (await client.lock(self.key, timeout=0)).release()
                 values = await asyncio.gather(*(client.get_or_set(self.key, compute, timeout=600) for _ in range(8)))
                 self.assertEqual((set(values), len(calls)), ({b""}, 1))

@@ -115,6 +115,19 @@ impl<'a> Envelope<'a> {
         (sum.is_some() || envelope.is_intact()).then_some((envelope, payload.is_some()))
     }
 
+    /// Whether a datagram is a whole message with a wrong checksum, whatever the length of its ID.
+    #[inline]
+    pub(crate) fn has_wrong_checksum(datagram: &[u8]) -> bool {
+        #[cold]
+        fn check(datagram: &[u8]) -> Option<bool> {
+            let mut fields = Fields(datagram);
+            let (id, payload) = (fields.bytes(1)?, fields.bytes(2)?);
+            let sum = fields.0.strip_prefix(&[(3 << 3 | WIRE_FIXED64) as u8])?;
+            Some(u64::from_le_bytes(sum.try_into().ok()?) != checksum(id, payload))
+        }
+        datagram.first() == Some(&((1 << 3 | WIRE_BYTES) as u8)) && check(datagram) == Some(true)
+    }
+
     /// Whether the checksum matches the ID and payload.
     #[must_use]
     pub fn is_intact(&self) -> bool {

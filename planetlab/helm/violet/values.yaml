@@ -57,7 +57,7 @@ bootstrapExpect: 0
 security:
   # A Secret with the entries cluster.key and admin.token, and backup.key for backup.enabled.
   # If empty, the chart generates one and keeps it across upgrades.
-  # Tools that render with `helm template`, such as Argo CD, need existingSecret: they would generate new keys each time.
+  # Tools that render with `helm template`, such as Argo CD, need existingSecret: the chart generates no key there.
   existingSecret: ""
   # A Secret with the entry client.key. If set, every client request must be authenticated with it.
   # If this and allowClients are empty, `helm install` generates a key in the Secret NAME-client-key. Upgrades keep that

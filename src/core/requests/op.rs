@@ -112,6 +112,11 @@ impl Action<'_> {
         }
     }
 
+    /// The name of its item, or nothing.
+    pub(crate) fn name(&self) -> &[u8] {
+        if let Self::Item(command) = self { command.name } else { &[] }
+    }
+
     /// Whether a batch may contain it.
     pub(crate) fn is_batchable(&self) -> bool {
         match self {

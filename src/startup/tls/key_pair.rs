@@ -6,8 +6,6 @@ use super::validity::{Certificate, Validity};
 use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::sync::Arc;
-use x509_cert::der::Decode as _;
-use x509_cert::name::Name;
 
 /// A chain whose first certificate matches the key.
 #[derive(Debug)]
@@ -75,15 +73,8 @@ impl KeyPair {
     }
 }
 
-struct Names {
-    issuer: Name,
-    subject: Name,
-}
-
-fn names_of(der: &CertificateDer<'_>) -> Names {
-    let certificate = Certificate::from_der(der).expect("its validity was read");
-    let fields = certificate.tbs_certificate();
-    Names { issuer: fields.issuer().clone(), subject: fields.subject().clone() }
+fn names_of<'a>(der: &'a CertificateDer<'_>) -> Certificate<'a> {
+    Certificate::from_der(der).expect("its validity was read")
 }
 
 fn describe(error: rustls::Error) -> PairError {

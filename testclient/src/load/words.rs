@@ -103,6 +103,9 @@ fn generator_line(phase: &Phase) -> String {
         None => "not the bottleneck".to_owned(),
     };
     let threads = words::several(generator.threads as u64, "thread", "threads");
-    let buffer = generator.receive_buffer_bytes >> 10;
-    format!("  generator: {threads}, {lateness}{share} of one CPU, receive buffers {buffer} KiB; {verdict}")
+    let buffers = match generator.receive_buffer_bytes >> 10 {
+        0 => String::new(),
+        kib => format!(", receive buffers {kib} KiB"),
+    };
+    format!("  generator: {threads}, {lateness}{share} of one CPU{buffers}; {verdict}")
 }

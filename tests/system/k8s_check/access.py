@@ -44,8 +44,10 @@ def refusals(context: Context) -> None:
     for value in KEYLESS:
         error = release.refusal("install", NO_PODS, value)
         expect("set security.allowClients" in error, f"install {value}: {error}")
-    error = attempt("helm", "template", CHART).stderr
+    error = attempt("helm", "template", CHART, "--set=security.existingSecret=keys").stderr
     expect("set security.allowClients" in error, "helm template generates no client key")
+    error = attempt("helm", "template", CHART, "--set=security.allowClients={any}").stderr
+    expect("set security.existingSecret" in error, "helm template generates no cluster key")
 
     release.helm("install", "violet", str(CHART), NO_PODS)
     key = release.secret(GENERATED_KEY)

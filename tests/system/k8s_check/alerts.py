@@ -6,7 +6,7 @@ import re
 from . import control_plane
 from .commands import CHART, SCRATCH, attempt, run
 from .manifests import objects
-from .release import POD_NETWORK, Context
+from .release import OFFLINE, Context
 
 NAMESPACE = "alerts"
 ENABLE = "--set=serviceMonitor.enabled=true,prometheusRule.enabled=true,prometheusRule.disabled={VioletNotReady}"
@@ -18,7 +18,7 @@ def check(context: Context) -> None:
     control_plane.create_namespace(context.api, NAMESPACE, "restricted")
     for name in ("live", "dead"):
         only = "--show-only=templates/prometheusrule.yaml"
-        (rule,) = objects(run("helm", "template", name, CHART, "--namespace", NAMESPACE, ENABLE, POD_NETWORK, only))
+        (rule,) = objects(run("helm", "template", name, CHART, "--namespace", NAMESPACE, ENABLE, *OFFLINE, only))
         (SCRATCH / f"{name}.json").write_text(json.dumps(rule["spec"]))
 
     rules = [one for group in rule["spec"]["groups"] for one in group["rules"]]

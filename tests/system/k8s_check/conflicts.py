@@ -7,7 +7,7 @@ import tempfile
 
 from .commands import CHART, SCRATCH, attempt, run
 from .container import IMAGE
-from .release import POD_NETWORK, Context
+from .release import OFFLINE, Context
 
 FILES = SCRATCH / "conflicts"
 KEYS = ("cluster", "client", "token", "other", "another")
@@ -61,7 +61,7 @@ def check(context: Context) -> None:
         # A later setting replaces an earlier one of the same name.
         settings = list({one.partition("=")[0]: one for one in " ".join(pair).split()}.values())
         values = (f"--set={VALUES.get(one, f'settings.{one}')}" for one in settings)
-        renders = attempt("helm", "template", CHART, "--set=replicaCount=4", POD_NETWORK, *values).returncode == 0
+        renders = attempt("helm", "template", CHART, "--set=replicaCount=4", *OFFLINE, *values).returncode == 0
         refused += not renders
         if renders != _starts(settings):
             differing.append(f"[{' '.join(settings)}: the chart {'accepts' if renders else 'refuses'} it]")

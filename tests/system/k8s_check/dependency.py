@@ -22,7 +22,8 @@ def check(context: Context) -> None:
     expect(bool(release.secret("shop-violet-client-key")), "an upgrade that enables it generates a client key")
     release.helm("uninstall", "shop")
 
-    enabled = "--set=" + ",".join(f"{one}.enabled=true,{one}.security.allowClients={{any}}" for one in ALIASES)
+    values = "enabled=true", "security.allowClients={any}", "security.existingSecret=keys"
+    enabled = "--set=" + ",".join(f"{one}.{value}" for one in ALIASES for value in values)
     render = ("helm", "template", "two", _parent("aliases", *ALIASES), "-n", release.namespace, enabled)
     expect("its own nameOverride" in attempt(*render).stderr, "two aliases with one name are refused")
     found = objects(run(*render, "--set=cache.nameOverride=cache,store.nameOverride=store"))

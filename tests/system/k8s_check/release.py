@@ -21,6 +21,8 @@ from .report import Report
 NO_PODS = "--set=nodeSelector.absent=label"
 #: Admits the pods and the client, in place of the generated client key.
 POD_NETWORK = "--set=security.allowClients={10.244.0.0/16}"
+#: `helm template` generates no key.
+OFFLINE = (POD_NETWORK, "--set=security.existingSecret=keys")
 ANYONE = "--set=security.allowClients={any}"
 GENERATED_KEY = "violet-client-key"
 

@@ -24,7 +24,18 @@ from ._constants import (
     _SMALL_WRITES,
 )
 from ._crypto import _FORKS
-from ._lock import AsyncLock, Lock, _Lease, _Recomputation, _await_steps, _run_steps
+from ._lock import (
+    _LOCK_TIMEOUT,
+    _LOCK_TTL,
+    AsyncLock,
+    Lock,
+    _await_lease,
+    _await_steps,
+    _Lease,
+    _Recomputation,
+    _run_lease,
+    _run_steps,
+)
 from ._ops import (
     Op,
     _found_siblings,
@@ -180,29 +191,33 @@ class Client(_BaseClient):
         """As `increment`, but subtracts, and stops at 0."""
         return self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
 
-    def lock(self, key: Text, *, ttl: Ttl = 30, timeout: Ttl = 60) -> Lock:
+    def lock(self, key: Text, *, ttl: Ttl = _LOCK_TTL, timeout: Ttl = _LOCK_TIMEOUT) -> Lock:
         """Takes the lock with this key, and holds it for at least `ttl`: `with client.lock("lock:report") as lock:`.
 
         Raises LockTimeout if it is not free within `timeout`, which is checked between calls. 0 means one attempt, and
         None no limit. Waiters are served in no order, and the lock is not reentrant. With `AsyncClient`, use
-        `async with` or `await`.
+        `async with` or `await`. A positive `timeout` needs a `ttl`, because in redis-py it is the lifetime.
         """
         lease = _Lease(key, ttl, timeout)
-        _run_steps(self, lease.acquire())
+        _run_lease(self, lease, lease.acquire())
         return Lock(self, lease)
 
-    def get_or_set(self, key: Text, compute: Callable[[], Text], *, ttl: Ttl = None, timeout: Ttl = 10) -> bytes:
+    def get_or_set(self, key: Text, compute: Callable[[], Text], *, ttl: Ttl = 300, timeout: Ttl = 10) -> bytes:
         """Returns the value of a key. If it is missing, one caller of all processes stores `compute()` with `ttl`.
 
-        The others wait for it. If `compute` raises an exception, the next one computes at once, and if it is slow or its
-        process dies, within `timeout`. With `AsyncClient`, `compute` may return an awaitable.
+        The others wait for it. If `compute` raises an exception, the next one computes at once. A caller that has
+        waited for `timeout` computes by itself. With `AsyncClient`, `compute` may return an awaitable.
         """
         turn = _Recomputation(key, ttl, timeout)
+        if (value := self.get(key)) is not None:
+            return value
+        marker = turn.marker()
         try:
-            value = _run_steps(self, turn.find())
+            value = _run_lease(self, marker, turn.take_turn(marker))
             return _run_steps(self, turn.store(compute())) if value is None else value
         finally:
-            _run_steps(self, turn.end())
+            if not marker.is_released:
+                _run_lease(self, marker, turn.end(marker))
 
     def ping(self) -> bool:
         """Returns True if the cluster answers a read, and raises a VioletError if not."""
@@ -325,21 +340,25 @@ class AsyncClient(_BaseClient):
     ) -> Optional[int]:
         return await self._ask(Op.decrement(key, delta, initial=initial, ttl=ttl))
 
-    def lock(self, key: Text, *, ttl: Ttl = 30, timeout: Ttl = 60) -> AsyncLock:
+    def lock(self, key: Text, *, ttl: Ttl = _LOCK_TTL, timeout: Ttl = _LOCK_TIMEOUT) -> AsyncLock:
         return AsyncLock(self, _Lease(key, ttl, timeout))
 
     async def get_or_set(
-        self, key: Text, compute: Callable[[], Union[Text, Awaitable[Text]]], *, ttl: Ttl = None, timeout: Ttl = 10
+        self, key: Text, compute: Callable[[], Union[Text, Awaitable[Text]]], *, ttl: Ttl = 300, timeout: Ttl = 10
     ) -> bytes:
         turn = _Recomputation(key, ttl, timeout)
+        if (value := await self.get(key)) is not None:
+            return value
+        marker = turn.marker()
         try:
-            value = await _await_steps(self, turn.find())
+            value = await _await_lease(self, marker, turn.take_turn(marker))
             if value is not None:
                 return value
             computed = compute()
             return await _await_steps(self, turn.store(await computed if isinstance(computed, Awaitable) else computed))
         finally:
-            await _await_steps(self, turn.end())
+            if not marker.is_released:
+                await _await_lease(self, marker, turn.end(marker))
 
     async def ping(self) -> bool:
         await self.get("violet:ping")

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result};
 
-use super::Machine;
+use super::{Machine, is_nothing};
 use crate::inventory::Host;
 
 /// The words of first lines that name a column, in lowercase and singular.
@@ -19,6 +19,7 @@ const QUOTED_CHARS_MAX: usize = 80;
 /// Parses the hosts of a list. Skipped lines are reported in `notes`.
 pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>> {
     let (mut machines, mut hosts, mut nodes) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let mut header = None;
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         // Spreadsheets add quotes and empty cells.
         let is_padding = |c: char| c.is_whitespace() || "\",;\u{feff}".contains(c);
@@ -26,7 +27,13 @@ pub fn machines(text: &str, notes: &mut Vec<String>) -> Result<Vec<Machine>> {
         if line.is_empty() {
             continue;
         }
-        if machines.is_empty() && is_header(line) {
+        if is_nothing(line) {
+            notes.push(format!("line {number}: ignored '{line}', which is no address"));
+            continue;
+        }
+        // Lists that were joined repeat their header.
+        if (machines.is_empty() && is_header(line)) || header == Some(line.to_owned()) {
+            header = Some(line.to_owned());
             notes.push(format!("line {number}: ignored the header '{line}'"));
             continue;
         }

@@ -293,3 +293,32 @@ fn pods_are_no_hosts() {
     assert!(rejection("kubectl", pods).starts_with("no hosts found: no item of kind Node"));
     assert!(notes("kubectl", pods).starts_with("skipped items of kind Pod; only nodes are imported"));
 }
+
+#[test]
+fn spaces_comments_joined_files_and_stopped_instances_are_not_misread() {
+    let hosts = |kind, text: &str| {
+        let hosts = import(kind, text, None).unwrap().hosts;
+        Vec::from_iter(hosts.iter().map(|it| format!("{}/{}", it.host, it.site.as_deref().unwrap_or(""))))
+            .join(" ")
+    };
+    assert_eq!(hosts("csv", "name, host, site, region\na, a.example, \"Ulm, DE\"\n"), "a.example/Ulm, DE");
+    assert_eq!(
+        hosts("csv", "name,host\n# was,\"old\na,a.example\n# was,\"older\nb,b.example"),
+        "a.example/ b.example/"
+    );
+    assert_eq!(
+        hosts("csv", "name,host\na,a.example\n\u{feff}Name,Host\nb,b.example\nc,None"),
+        "a.example/ b.example/"
+    );
+    assert!(
+        rejection("csv", "name,host\na,a.example\nhost,name\nb.example,b")
+            .contains("line 3: a second header")
+    );
+    assert_eq!(hosts("list", "Host\n192.0.2.1\nNone\nHost\n192.0.2.2"), "192.0.2.1/ 192.0.2.2/");
+    let manifest = |host| {
+        format!(
+            r#"<?xml version="1.0"?><rspec><node client_id="{host}"><login hostname="{host}"/></node></rspec>"#
+        )
+    };
+    assert_eq!(hosts("cloudlab", &["a", "b"].map(manifest).join("\n")), "a/ b/");
+}

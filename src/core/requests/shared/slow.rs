@@ -9,7 +9,7 @@ use super::RequestContext;
 use super::pending::Disposition;
 use super::watch::{millis, to_hex};
 use crate::cluster::{ClusterView, Turn};
-use crate::requests::op::{ReplyTo, Requester};
+use crate::requests::op::{Op, ReplyTo, Requester, kind_of};
 use std::net::SocketAddr;
 use violet_base::ids::MemberId;
 use violet_base::time::{Duration, Instant};
@@ -88,6 +88,35 @@ pub(crate) fn waited_for_sender(turn: &Turn<'_>, role: &str) -> String {
 }
 
 impl RequestContext {
+    /// Logs the writes of the frame that is being handled, if that has waited long.
+    #[inline]
+    pub(crate) fn note_forwarded(&self, turn: &Turn<'_>, ops: &[Op<'_>]) {
+        if self.watch.needs_attention(turn.now, turn.outbox.frame.received_at) {
+            self.report_forwarded(turn, ops);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn report_forwarded(&self, turn: &Turn<'_>, ops: &[Op<'_>]) {
+        let Some(took) = turn.outbox.frame_at(turn.now).map(|frame| turn.now.since(frame.received_at)) else {
+            return;
+        };
+        for op in ops.iter().take_while(|_| self.watch.is_slow(turn.now, took)) {
+            self.watch.log(Slow {
+                at: turn.now,
+                took,
+                kind: kind_of(op.action.metric()),
+                id: Some(op.client.id),
+                key: Some(op.key),
+                name: op.action.name().into(),
+                client: self.describe(turn.view, &op.client),
+                how: QUEUED.to_owned(),
+                explained: took,
+            });
+        }
+    }
+
     /// Logs a request if it was slow. `awaited` describes its wait for other members. The caller must not hold a batch.
     #[cold]
     #[inline(never)]

@@ -54,6 +54,7 @@ impl Coordinator {
             return turn.outbox.count(Metric::PeerMalformed);
         }
         let Some(waited) = self.receive(turn, ops.len() as u64, waited_ms, sender.late_by) else { return };
+        shared.note_forwarded(turn, &ops);
         let may_group = shared.settings.batch_execution == BatchExecution::Grouped;
         let mut grouping = Grouping::new(self, turn, ops.len(), waited, 1, Replies::default());
         let declined = self.start_in_stages(turn, &ops, |turn, op| {
@@ -120,6 +121,7 @@ impl Coordinator {
         let Some(change) = op.action.change() else {
             return turn.outbox.count(Metric::PeerUnexpected);
         };
+        self.shared.note_forwarded(turn, std::slice::from_ref(op));
         if !siblings::is_acceptable(&change, self.shared.clock.latest(turn.now)) {
             return self.shared.answer_status(turn, &op.client, Status::Malformed);
         }

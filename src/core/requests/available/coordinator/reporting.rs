@@ -2,7 +2,7 @@
 
 use super::Coordinator;
 use super::group::{GroupedWrite, GroupedWrites};
-use super::write_op::WriteOp;
+use super::write_op::{Route, WriteOp};
 use crate::cluster::Turn;
 use crate::requests::shared::slow::{Finished, waited_for, waited_for_sender};
 use crate::requests::shared::targets::TargetState;
@@ -24,9 +24,13 @@ impl Coordinator {
             asked_at: Some(op.executed_at),
             held: held.unwrap_or_default(),
         };
-        let awaited = || match held {
-            Some(_) => waited_for(turn.view, "the chain of", op.targets.iter().map(|it| it.member)),
-            None => awaited_replica(turn, op),
+        // After a client's retry, the tail may still be the one that completes the write.
+        let sender = turn.outbox.frame_at(turn.now).map(|frame| frame.from);
+        let is_chained = held.is_some()
+            || (op.route == Route::FanOutAfterRetry && sender == op.targets.last().map(|it| it.member));
+        let awaited = || match is_chained {
+            true => waited_for(turn.view, "the chain of", op.targets.iter().map(|it| it.member)),
+            false => awaited_replica(turn, op),
         };
         self.report(turn, write, if held.is_some() { BY_TAIL } else { BY_COORDINATOR }, &awaited);
     }

@@ -4,9 +4,10 @@
 
 use std::cmp::Reverse;
 use std::io::{self, BufRead};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
 
 use super::{AsOf, Job, check_storable};
 use crate::dump::cluster::Cluster;
@@ -29,6 +30,11 @@ use violet_client::wire::item::VALUE_BYTES_MAX;
 /// A batch is sent at this many records or bytes of values.
 const BATCH_RECORDS_MAX: usize = 2_000;
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// A worker that has been idle for this long takes its unfinished batch. With `--as-of`, a line is good for only seconds.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(200);
+
+/// The batch that is being collected for a worker, with the bytes of its values.
+type Unfinished = Mutex<(Vec<Entry>, usize)>;
 
 /// What the threads of a pass share.
 pub struct Pass<'a, 'c> {
@@ -115,15 +121,33 @@ impl<'a, 'c> Pass<'a, 'c> {
 
     /// Returns how the parsing and the writing have ended.
     pub fn run(&self, reader: Reader<impl BufRead>) -> (Result<(), BadLine>, io::Result<()>) {
+        let unfinished: [Unfinished; THREADS] = Default::default();
         std::thread::scope(|scope| {
-            let spawn = |_| {
+            let spawn = |unfinished| {
                 let (queue, batches) = sync_channel(1);
-                (queue, scope.spawn(move || batches.into_iter().try_for_each(|batch| self.apply(batch))))
+                (queue, scope.spawn(move || self.work(&batches, unfinished)))
             };
-            let (queues, workers): (Vec<_>, Vec<_>) = (0..THREADS).map(spawn).unzip();
-            let parsed = self.distribute(reader, queues);
+            let (queues, workers): (Vec<_>, Vec<_>) = unfinished.iter().map(spawn).unzip();
+            let parsed = self.distribute(reader, queues, &unfinished);
             (parsed, workers.into_iter().try_for_each(|worker| worker.join().expect("no thread panics")))
         })
+    }
+
+    fn work(&self, batches: &Receiver<Vec<Entry>>, unfinished: &Unfinished) -> io::Result<()> {
+        loop {
+            let batch = match batches.recv_timeout(BATCH_WAIT_MAX) {
+                Ok(batch) => batch,
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Err(RecvTimeoutError::Timeout) => {
+                    let mut unfinished = unfinished.lock().expect("no thread panics");
+                    // A batch that was sent meanwhile has the earlier lines.
+                    batches.try_recv().unwrap_or_else(|_| std::mem::take(&mut *unfinished).0)
+                }
+            };
+            if !batch.is_empty() {
+                self.apply(batch)?;
+            }
+        }
     }
 
     /// Reads until the end, a bad line, or a closed queue. A worker closes its queue only by returning an error.
@@ -131,9 +155,10 @@ impl<'a, 'c> Pass<'a, 'c> {
         &self,
         mut reader: Reader<impl BufRead>,
         queues: Vec<SyncSender<Vec<Entry>>>,
+        unfinished: &[Unfinished; THREADS],
     ) -> Result<(), BadLine> {
         let placement = self.cluster.placement();
-        let mut batches: [(Vec<Entry>, usize); THREADS] = Default::default();
+        let lock = |worker: usize| unfinished[worker].lock().expect("no thread panics");
         let parsed = loop {
             let (line, record) = match self.next_record(&mut reader) {
                 Ok(Some(next)) => next,
@@ -145,18 +170,22 @@ impl<'a, 'c> Pass<'a, 'c> {
                 end => break end.map(drop),
             };
             let partition = placement.partition_of(record.key.as_bytes());
-            let (batch, bytes) = &mut batches[partition % THREADS];
-            *bytes += record.value.len();
-            batch.extend(self.prepare(line, partition as u16, record));
-            if BATCH_RECORDS_MAX <= batch.len() || BATCH_BYTES_MAX <= *bytes {
-                *bytes = 0;
-                if queues[partition % THREADS].send(std::mem::take(batch)).is_err() {
+            let (worker, value_bytes) = (partition % THREADS, record.value.len());
+            let entry = self.prepare(line, partition as u16, record);
+            let mut batch = lock(worker);
+            batch.0.extend(entry);
+            batch.1 += value_bytes;
+            if BATCH_RECORDS_MAX <= batch.0.len() || BATCH_BYTES_MAX <= batch.1 {
+                let (full, _) = std::mem::take(&mut *batch);
+                drop(batch);
+                if queues[worker].send(full).is_err() {
                     return Ok(());
                 }
             }
         };
-        for (queue, (batch, _)) in queues.into_iter().zip(batches) {
-            let _ = queue.send(batch);
+        for (worker, queue) in queues.into_iter().enumerate() {
+            let (rest, _) = std::mem::take(&mut *lock(worker));
+            let _ = queue.send(rest);
         }
         parsed
     }

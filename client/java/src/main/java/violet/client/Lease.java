@@ -6,6 +6,7 @@ import java.time.Duration;
 import java.util.Arrays;
 import java.util.OptionalLong;
 import java.util.UUID;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
 import violet.client.Violet.InterruptedCallException;
 import violet.client.Violet.Item;
@@ -29,12 +30,21 @@ final class Lease {
     private static final long POLL_MIN_MS = 2;
     private static final long POLL_MAX_MS = 50;
     private static final Duration LONGEST = Duration.ofDays(36_500);
+    /** A cleanup looks for so long for an unanswered write that executes late. */
+    private static final long LATE_WRITE_MAX_MS = 2_000;
+    private static final long CLEANUP_PAUSE_MAX_MS = 500;
+    /** An interrupted caller waits so long for its cleanup, because it may be about to close the client. */
+    private static final long CLEANUP_WAIT_MS = 50;
+    /** Limits the running cleanups. Further locks are left to their TTL. */
+    private static final Semaphore CLEANUPS = new Semaphore(256);
 
     private final Violet client;
     private final byte[] key;
     private final byte[] owner = Bytes.utf8(UUID.randomUUID().toString());
     private OptionalLong token = OptionalLong.empty();
     private long heldUntilMs;
+    /** No write of the lock outlasts this time. */
+    private long storedUntilMs = Long.MIN_VALUE;
     /** The stored token may differ from {@link #token}, because a write was not answered. */
     private boolean isInDoubt;
     private boolean isReleased;
@@ -45,6 +55,15 @@ final class Lease {
     }
 
     void acquire(Duration ttl, Duration timeout) {
+        try {
+            await(ttl, timeout);
+        } catch (RuntimeException error) {
+            cleanUpIfLeft();
+            throw error;
+        }
+    }
+
+    private void await(Duration ttl, Duration timeout) {
         if (timeout.isNegative()) {
             throw new IllegalArgumentException("the timeout is " + timeout + "; it must not be negative");
         }
@@ -72,7 +91,7 @@ final class Lease {
     }
 
     void extend(Duration ttl) {
-        if (token.isEmpty() || !renew(ttl)) {
+        if (isReleased || token.isEmpty() || !renew(ttl)) {
             throw new LockLostException();
         }
     }
@@ -90,6 +109,7 @@ final class Lease {
             for (int writes = 0; writes < WRITES_MAX && token.isPresent(); writes++) {
                 try {
                     if (client.removeItem(key, token.getAsLong())) {
+                        token = OptionalLong.empty();
                         return;
                     }
                 } catch (TimedOutException | OverloadedException unanswered) {
@@ -99,10 +119,12 @@ final class Lease {
                 findToken();
             }
         } catch (TimedOutException | OverloadedException unanswered) {
-            // The TTL frees it.
+            mayHaveHeld = true;
+        } catch (InterruptedCallException interrupt) {
+            isInDoubt = true;
             mayHaveHeld = true;
         } finally {
-            token = OptionalLong.empty();
+            cleanUpIfLeft();
             if (wasInterrupted) {
                 Thread.currentThread().interrupt();
             }
@@ -110,6 +132,48 @@ final class Lease {
         // It may also have expired while the removal was under way.
         if (!(wasValid && (mayHaveHeld || heldUntilMs <= Clock.nowMs()))) {
             throw new LockLostException();
+        }
+    }
+
+    /** Hands this lease to a thread that removes the lock, if that may be stored although nobody holds it. */
+    private void cleanUpIfLeft() {
+        if ((token.isEmpty() && !isInDoubt) || !CLEANUPS.tryAcquire()) {
+            return;
+        }
+        Thread cleanup = new Thread(this::cleanUp, "violet-lock-cleanup");
+        cleanup.setDaemon(true);
+        cleanup.start();
+        if (Thread.interrupted()) {
+            try {
+                cleanup.join(CLEANUP_WAIT_MS);
+            } catch (InterruptedException again) {
+                // The cleanup goes on by itself.
+            }
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    /** Removes the lock as soon as the cluster answers. */
+    private void cleanUp() {
+        long lateUntilMs = Clock.nowMs() + LATE_WRITE_MAX_MS;
+        try {
+            for (long pauseMs = POLL_MIN_MS; Clock.nowMs() < storedUntilMs + LATE_WRITE_MAX_MS; ) {
+                try {
+                    boolean isLast = lateUntilMs <= Clock.nowMs();
+                    OptionalLong stored = storedToken();
+                    if ((stored.isEmpty() || client.removeItem(key, stored.getAsLong())) && isLast) {
+                        return;
+                    }
+                } catch (TimedOutException | OverloadedException unanswered) {
+                    // The next round tries again.
+                }
+                Thread.sleep(pauseMs);
+                pauseMs = Math.min(2 * pauseMs, CLEANUP_PAUSE_MAX_MS);
+            }
+        } catch (InterruptedException | RuntimeException error) {
+            // Any other error, such as that of a closed client, is final.
+        } finally {
+            CLEANUPS.release();
         }
     }
 
@@ -122,6 +186,7 @@ final class Lease {
         for (int writes = 0; writes < WRITES_MAX; writes++) {
             long startedMs = Clock.nowMs();
             heldUntilMs = Math.min(heldUntilMs, startedMs + ttl.toMillis());
+            storedUntilMs = Math.max(storedUntilMs, startedMs + ttl.toMillis() + allowanceMs);
             OptionalLong written = write(Value.of(owner).ttl(ttl.plusMillis(allowanceMs)));
             if (written.isEmpty()) {
                 findToken();
@@ -156,7 +221,11 @@ final class Lease {
 
     /** Follows a write that has failed or was not answered. */
     private void findToken() {
-        Item item = isInDoubt ? client.getItem(key).orElse(null) : null;
-        token = item != null && Arrays.equals(item.value(), owner) ? OptionalLong.of(item.token()) : OptionalLong.empty();
+        token = isInDoubt ? storedToken() : OptionalLong.empty();
+    }
+
+    private OptionalLong storedToken() {
+        Item item = client.getItem(key).orElse(null);
+        return item != null && Arrays.equals(item.value(), owner) ? OptionalLong.of(item.token()) : OptionalLong.empty();
     }
 }

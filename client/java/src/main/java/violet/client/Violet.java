@@ -1320,7 +1320,7 @@ public final class Violet implements AutoCloseable {
         }
 
         /**
-         * Frees the lock, also on an interrupted thread, or leaves that to its TTL if no server answers. Throws {@link
+         * Frees the lock, also on an interrupted thread, and in the background if no server answers. Throws {@link
          * LockLostException} if it was not held.
          */
         @Override
