@@ -78,7 +78,12 @@ GROUPS = {
         "restart-100": "A restart, 100 B",
         **{
             f"{tool}-{size}": f"{label}, {keys} keys"
-            for tool, label in (("export", "An export"), ("load", "A load"), ("snapshot", "A snapshot"), ("restore", "A restore"))
+            for tool, label in (
+                ("export", "An export"),
+                ("load", "A load"),
+                ("snapshot", "A snapshot"),
+                ("restore", "A restore"),
+            )
             for size, keys in (("small", "1,000"), ("large", "60,000"))
         },
     },

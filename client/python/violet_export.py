@@ -83,7 +83,8 @@ class Dump:
         try:
             name, value, flags = self.convert(key, value, flags)
         except LeftOut as reason:
-            return self.leave_out(key, str(reason))
+            self.leave_out(key, str(reason))
+            return
         version = f',"version":{flags}' if flags else ""
         expires = "" if ttl_ms is None else f',"expires":{min(self.read_at // 1_000_000 + ttl_ms, EXPIRES_MAX)}'
         rest = f'{version}{expires},"written":"{self.read_at - SKEW_NANOS}.{WRITER}"'.encode()
@@ -263,7 +264,8 @@ class Primary:
     def export(self, pattern: bytes, dump: Dump) -> None:
         remaining = self.scan(pattern)
         while keys := list(itertools.islice(remaining, PAGE_KEYS)):
-            strings, others, reply_bytes = [], [], 0
+            strings: list[bytes] = []
+            others, reply_bytes = [], 0
             for key, length in zip(keys, self.ask_each(b"STRLEN", keys)):
                 if length is None:
                     others.append(key)
@@ -297,7 +299,9 @@ def export_redis(url: str, pattern: bytes, dump: Dump) -> None:
     try:
         redis = importlib.import_module("redis")
     except ImportError:
-        raise ExportError("this needs the Python package redis: pip install redis, or apt install python3-redis") from None
+        raise ExportError(
+            "this needs the Python package redis: pip install redis, or apt install python3-redis"
+        ) from None
     options = {"socket_timeout": TIMEOUT, "password": os.environ.get("REDISCLI_AUTH")}
     url = re.sub(r"(?<=[?&])(decode_responses|health_check_interval)=[^&]*", "", url)
     try:
@@ -369,7 +373,7 @@ class Memcached:
                 self.listing.write(line.split()[0][4:] + b"\n")
         return line
 
-    def keys(self) -> Iterator[bytes]:
+    def listed(self) -> Iterator[bytes]:
         self.listing.seek(0)
         return (unquote_to_bytes(line.rstrip()) for line in self.listing)
 
@@ -404,10 +408,10 @@ def export_memcached(addresses: list[tuple[str, int]], dump: Dump) -> None:
     # For the hash of each key, a bit for each server that has it.
     holders: dict[int, int] = {}
     for index, server in enumerate(servers if len(servers) > 1 else []):
-        for key in server.keys():
+        for key in server.listed():
             holders[hash(key)] = holders.get(hash(key), 0) | 1 << index
     for index, server in enumerate(servers):
-        own = (key for key in server.keys() if not holders.get(hash(key), 0) % (1 << index))
+        own = (key for key in server.listed() if not holders.get(hash(key), 0) % (1 << index))
         for keys in memcached_pages(own, dump):
             with dump.page():
                 found, differing = server.read(keys), set()
@@ -504,7 +508,7 @@ def main() -> int:
     except BrokenPipeError:
         return 141
     # Python's own status for an exception would mean that the dump is complete.
-    except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001
+    except (Exception, KeyboardInterrupt) as error:
         say(f"the export is incomplete: {error if isinstance(error, (ExportError, OSError)) else repr(error)}")
         return 3
 

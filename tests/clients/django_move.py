@@ -34,7 +34,9 @@ def serve(stack, command):
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
     directory = stack.enter_context(tempfile.TemporaryDirectory())
-    server = stack.enter_context(subprocess.Popen([*command.split(), str(port)], cwd=directory, stdout=subprocess.DEVNULL))
+    server = stack.enter_context(
+        subprocess.Popen([*command.split(), str(port)], cwd=directory, stdout=subprocess.DEVNULL)
+    )
     stack.callback(server.kill)
     while server.poll() is None:
         with contextlib.suppress(ConnectionError), socket.create_connection(("127.0.0.1", port)):

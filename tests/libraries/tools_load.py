@@ -18,7 +18,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import redis
-
 from servers import QUIET, running
 
 EXPORTER = Path(__file__).resolve().parents[2] / "client/python/violet_export.py"

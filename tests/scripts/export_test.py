@@ -148,7 +148,7 @@ class Export(unittest.TestCase):
         servers = [f"127.0.0.1:{self.serve(f'memcached -l 127.0.0.1 -u {getpass.getuser()} -p')}" for _ in range(2)]
         clients = [pymemcache.Client(server, default_noreply=False) for server in servers]
         before = time.time()
-        for client, role, ttl in zip(clients, ("admin", "guest"), (0, 600)):
+        for client, role, ttl in zip(clients, ("admin", "guest"), (0, 600), strict=True):
             self.addCleanup(client.close)
             client.set_many({"role": role, "same": "v", role: "v"}, ttl)
         clients[0].raw_command(b"md admin I")

@@ -151,7 +151,14 @@ class Locks(unittest.TestCase):
         self.assertLessEqual(self.client.get_item(self.key).ttl, 300)
 
     def test_bad_durations_are_refused(self):
-        for arguments in {"ttl": None}, {"ttl": 0}, {"ttl": "1"}, {"timeout": -1}, {"timeout": 600}, {"timeout": math.nan}:
+        for arguments in (
+            {"ttl": None},
+            {"ttl": 0},
+            {"ttl": "1"},
+            {"timeout": -1},
+            {"timeout": 600},
+            {"timeout": math.nan},
+        ):
             self.assertRaises(ValueError, self.client.lock, self.key, **arguments)
         self.assertRaises(ValueError, self.client.get_or_set, self.key, self.fail, ttl=0)
 

@@ -164,7 +164,7 @@ class _Lease:
 
     def needs_cleanup(self) -> bool:
         """Whether a lock that nobody holds may be stored, after a release or a failed acquisition."""
-        return self.token is not None or 0 < self.open_adds
+        return self.token is not None or self.open_adds > 0
 
     def clean_up(self) -> _Steps[None]:
         """Removes such a lock as soon as the cluster answers."""
@@ -311,7 +311,7 @@ async def _await_lease(client: "AsyncClient", lease: _Lease, steps: _Steps[Answe
 
     def start_cleanup() -> "Set[asyncio.Task[None]]":
         lease.is_released = True
-        if not lease.needs_cleanup() or _CLEANUPS_MAX <= len(_CLEANUPS):
+        if not lease.needs_cleanup() or len(_CLEANUPS) >= _CLEANUPS_MAX:
             return set()
         task = asyncio.ensure_future(_await_steps(client, lease.clean_up()))
         _CLEANUPS.add(task)
