@@ -3,6 +3,24 @@
 //! A seed draws a `Plan`, which is rendered as an ordinary [script](crate::runs::script) and played. A plan that fails is shrunk.
 //! For a new kind of step, add a `Step` and its commands in `plan.rs`, and a row to `KINDS` in `draw.rs`.
 //!
+//! A script overlaps crashes, power cuts, SIGTERM, pauses, network partitions and blocked TCP,
+//! usually on three to five nodes. It adds what operators do, such as joins, leaves, restores,
+//! loads and rolling restarts. The settings, sites, links and clock offsets are drawn
+//! independently. Some scripts end with lasting cut links or a compound fault. A rare one restarts
+//! six nodes under steady writes, to fill the receipt table.
+//!
+//! Clients write a key at most three times, so that an overwrite rarely hides a loss. Where the
+//! model is regular, the other replicas must return a write once it is acknowledged. No read may
+//! return an expired or refused item. After the faults, the cluster must converge, and no node may
+//! have lost a write or revived a key.
+//!
+//! The oracle first judges a read without any exception. If that fails, it counts a minimal set of
+//! exceptions that allows the read.
+//!
+//! The summary line `revivals:` covers the scripts in the `available` mode with `memory=short`. It
+//! gives the share in which `verify` found a value that a delete or an expired item had replaced.
+//! It leaves out a delete that answered `NOT_FOUND` on a full node, which `no-tombstone` counts.
+//!
 //! Invariant: the text of a script determines its run and its verdict, so `violet sim --script` repeats both.
 
 mod cluster;

@@ -1,6 +1,19 @@
 //! `violet sim --sweep`: varies the severity and length of single faults, and checks that each costs no more than its own length.
 //!
-//! See "Fault sweep" in docs/tools/simulator.md.
+//! Four nodes get a steady load, mostly of PUTs. Clients retry after a timeout, and take
+//! "overloaded" for a failure. A case is a mode, a fault, its place and its length. The mode `dead`
+//! is the default mode beside a crashed member. A fault hits `one` member or `all`; loss can also
+//! hit only the links `in` to that member or `out` of it. A cut is one-way (`out`) or two-way
+//! (`one`). It takes one `link`, all `links` that avoid n0, or those across a `bridge`.
+//!
+//! The constants below state the claims. Goodput counts as back when, in every 100 ms, 95% of the
+//! new requests succeed within 150 ms.
+//!
+//! A row counts the `failed` requests, and the `late` ones that took 150 ms or more. `recovery` is
+//! the time from the end of the fault to the last sync, and `back in` the time to the return of
+//! goodput. The notes name the ejected members and the mechanisms that shed.
+//!
+//! See "Fault sweep" in docs/tools/simulator.md for the commands.
 
 mod case;
 mod trial;
