@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Totals since the node's start, by the raw names of docs/reference/metrics.md.
+/// Totals since the node's start, by the keys that docs/reference/metrics.md describes.
 pub type Counters = BTreeMap<String, u64>;
 
 /// How [`Stats::no_majority`] begins on a new node that reaches too few of its seeds.
