@@ -136,7 +136,7 @@ pub struct LoadArguments {
     /// Only preloads the keys and leaves them on the servers; exits with 1 unless all are stored. Other runs remove their keys.
     #[arg(long, conflicts_with_all = ["no_fill", "rate", "clients", "search", "batch"])]
     pub fill_only: bool,
-    /// Reads every key once after the load.
+    /// Reads every key once after the load; exits with 1 unless all reads are answered.
     #[arg(long)]
     pub read_all: bool,
 }
@@ -341,7 +341,7 @@ struct Run {
     progress: Progress,
     ticks: Option<Ticks>,
     interrupted: Stop,
-    /// The servers that passed the liveness check before the run.
+    /// The servers that passed the liveness checks so far.
     living: Vec<SocketAddr>,
 }
 
@@ -362,6 +362,9 @@ impl Run {
             Some(Main::Search(plan)) if self.goes_on() => self.search(plan)?,
             _ => {}
         }
+        if plans.main.is_some() {
+            self.pass_over_dead_servers();
+        }
         if arguments.read_all && self.goes_on() {
             self.phase(&PhasePlan {
                 name: "read-all".to_owned(),
@@ -370,8 +373,33 @@ impl Run {
                 failover: arguments.failover,
                 ..PhasePlan::fill(arguments.fill_clients.max(arguments.threads))
             })?;
+            self.check_all_read();
         }
         Ok(())
+    }
+
+    /// Leaves the servers that have died during the load out of the full read and the removal.
+    fn pass_over_dead_servers(&mut self) {
+        let is_memcached = self.keys.items().is_some_and(|items| items.memcached_connections.is_some());
+        let alive = match is_memcached {
+            true => items::living(&self.living).map(|(alive, _)| alive).ok(),
+            false => alive::alive(&self.living, self.keys.target.format).ok(),
+        };
+        if let Some(alive) = alive.filter(|alive| alive.contains(&true)) {
+            self.living = self
+                .living
+                .iter()
+                .zip(alive)
+                .filter_map(|(server, alive)| alive.then_some(*server))
+                .collect();
+        }
+    }
+
+    fn check_all_read(&mut self) {
+        let Some(counts) = self.result.phases.last().map(|phase| &phase.counts) else { return };
+        let (read, keys) = ((counts.good + counts.wrong) as usize, self.keys.count());
+        let (name, seen) = ("read-all: all keys are read".to_owned(), format!("{read} of {keys}"));
+        self.result.checks.push(Check { name, passed: Some(keys <= read), seen });
     }
 
     fn check_filled(&mut self) {

@@ -1,7 +1,7 @@
 //! What programs with the cluster's key can watch.
 #![cfg(target_os = "linux")]
 
-use crate::fixture::{Process, cluster, ports};
+use crate::fixture::{Process, cluster, ports, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
@@ -89,4 +89,42 @@ fn follow_prints_its_pending_steps_before_a_signal_ends_it() {
     kill_process(Pid::from_child(&follow), Signal::TERM).expect("it runs");
     assert_eq!(follow.wait().expect("it ends").signal(), Some(Signal::TERM.as_raw()));
     assert!(lines.iter().any(|line| line.contains("remove asked by 127.0.0.1:")));
+}
+
+/// The head cannot tell which member of its chain was late, and no member but the late one sees a slow read.
+#[test]
+fn slow_names_a_stalled_member_of_a_strict_chain_even_while_it_stalls() {
+    let (directory, port) = (tempfile::tempdir().expect("a directory"), ports::free(3));
+    let settings = ["--data", "--consistency=strict", "--suspect-after-ms=5000", "--fence-after-ms=4000"];
+    let _cluster = Process::start_cluster(cluster(3, port, directory.path()).args(settings));
+    let list = directory.path().join("servers.txt");
+    let pids = std::fs::read_to_string(directory.path().join("pids.txt")).expect("the nodes' IDs");
+    let last = Pid::from_raw(pids.lines().last().expect("a node").parse().expect("a number")).expect("an ID");
+    let slow = || {
+        let mut slow = Command::new(Path::new(env!("CARGO_BIN_EXE_violet")).with_file_name("violet-client"));
+        slow.env("VIOLET_SERVERS", &list).args(["slow", "--seconds", "0"]).output().expect("it is built")
+    };
+    let mut client = Client::new(vec![([127, 0, 0, 1], port).into()]).expect("a client");
+    wait_until("a write", || client.put(b"k", b"value", 0).is_ok());
+    let blamed = format!("node 127.0.0.1:{}: waited in this node's queue", port + 2);
+    for kind in ["get", "put"] {
+        wait_until("a line of the stalled member", || {
+            kill_process(last, Signal::STOP).expect("it runs");
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    std::thread::sleep(Duration::from_millis(100));
+                    kill_process(last, Signal::CONT).expect("it runs");
+                });
+                _ = if kind == "get" { client.get(b"k").map(drop) } else { client.put(b"k", b"value", 0) };
+            });
+            let lines = String::from_utf8(slow().stdout).expect("text");
+            lines.lines().any(|line| line.contains(&format!(" {kind}    k ")) && line.ends_with(&blamed))
+        });
+    }
+    kill_process(last, Signal::STOP).expect("it runs");
+    let during = slow();
+    kill_process(last, Signal::CONT).expect("it runs");
+    let said = String::from_utf8_lossy(&during.stderr);
+    assert!(said.contains(&format!(":{} does not answer; continuing without it", port + 2)), "{said}");
+    assert_eq!(during.status.code(), Some(3));
 }

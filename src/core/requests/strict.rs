@@ -236,6 +236,9 @@ impl Strict {
 
     #[inline(never)]
     fn on_frame(&self, turn: &mut Turn<'_>, from: Sender, bytes: &[u8]) {
+        if self.shared.watch.needs_attention(turn.now, turn.outbox.frame.received_at) {
+            self.replication.report_late_frame(turn, bytes);
+        }
         self.on_body(turn, &mut Output::immediate(), from, bytes);
     }
 

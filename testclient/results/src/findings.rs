@@ -71,7 +71,7 @@ fn describe(phases: &[&Phase], with_routine: bool) -> Vec<String> {
         (counts.undecodable, "datagrams could not be decoded in this wire format"),
         (odd.without_code, "replies omitted errCode 0, which breaks clients from before 2021"),
         (odd.without_version, "replies had the correct value but a missing or wrong version"),
-        (odd.send_failures, "datagrams were rejected by the local kernel"),
+        (odd.send_failures, "requests were not sent: the local kernel refused, or no connection was open"),
     ] {
         if 0 < count {
             lines.push(format!(
@@ -242,7 +242,7 @@ mod tests {
                 "7 replies came from an unlisted address (one from x:1), which is allowed",
                 "4 replies omitted errCode 0, which breaks clients from before 2021",
                 "5 replies had the correct value but a missing or wrong version",
-                "8 datagrams were rejected by the local kernel",
+                "8 requests were not sent: the local kernel refused, or no connection was open",
             ]
         );
     }

@@ -99,18 +99,30 @@ impl RequestContext {
     #[cold]
     #[inline(never)]
     fn report_forwarded(&self, turn: &Turn<'_>, ops: &[Op<'_>]) {
-        let Some(took) = turn.outbox.frame_at(turn.now).map(|frame| turn.now.since(frame.received_at)) else {
-            return;
-        };
-        for op in ops.iter().take_while(|_| self.watch.is_slow(turn.now, took)) {
+        for op in ops {
+            self.note_queued(turn, &op.client, Some(&op.key), kind_of(op.action.metric()), op.action.name());
+        }
+    }
+
+    /// Logs a request in the frame that is being handled, if that frame has waited long.
+    pub(crate) fn note_queued(
+        &self,
+        turn: &Turn<'_>,
+        client: &Requester,
+        key: Option<&Key>,
+        kind: &'static str,
+        name: &[u8],
+    ) {
+        let took = turn.outbox.frame_at(turn.now).map(|frame| turn.now.since(frame.received_at));
+        if let Some(took) = took.filter(|took| self.watch.is_slow(turn.now, *took)) {
             self.watch.log(Slow {
                 at: turn.now,
                 took,
-                kind: kind_of(op.action.metric()),
-                id: Some(op.client.id),
-                key: Some(op.key),
-                name: op.action.name().into(),
-                client: self.describe(turn.view, &op.client),
+                kind,
+                id: Some(client.id),
+                key: key.copied(),
+                name: name.into(),
+                client: self.describe(turn.view, client),
                 how: QUEUED.to_owned(),
                 explained: took,
             });

@@ -17,9 +17,10 @@ use violet_client::{Format, MessageId, Response, Status, Value};
 use super::ports::Leaving;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// A later connection attempt blocks the load, so it is short and rare.
+/// A later connection attempt blocks the load, so it is short.
 const RECONNECT_WITHIN: Duration = Duration::from_millis(20);
-const RECONNECT_EVERY: Duration = Duration::from_secs(1);
+/// The pause after an attempt is this many times its duration. A refusal is quick, so the load notices a restart soon.
+const PAUSE_PER_ATTEMPT: u32 = 50;
 const READ_BYTES: usize = 256 << 10;
 /// No reply has a longer first line.
 const LINE_BYTES_MAX: usize = 1_024;
@@ -77,9 +78,10 @@ impl Pool {
             stream.set_nonblocking(true)?;
             Ok(Connection { stream, unsent: Vec::new(), unparsed: Vec::new(), outstanding: VecDeque::new() })
         };
+        let begun = Instant::now();
         let opened = Vec::from_iter((self.connections.len()..count).map_while(|_| connect().ok()));
         self.connections.extend(opened);
-        self.reconnects_at = Instant::now() + RECONNECT_EVERY;
+        self.reconnects_at = Instant::now() + PAUSE_PER_ATTEMPT * begun.elapsed().min(RECONNECT_WITHIN);
     }
 }
 

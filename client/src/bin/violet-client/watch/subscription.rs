@@ -27,7 +27,7 @@ pub type Answers = Vec<(SocketAddr, Collected)>;
 pub struct Subscription<'a> {
     client: &'a mut Client,
     lines: Vec<(SocketAddr, Line)>,
-    /// The most members that were connected at once.
+    /// The most members that were alive at once.
     lines_max: usize,
     answered_at: Instant,
     credential: Credential,
@@ -45,15 +45,22 @@ impl<'a> Subscription<'a> {
         mut question: Question,
     ) -> Result<Self, Failure> {
         let credential = key_file.read(list)?;
-        let server = client.random_server();
+        let listed = client.servers().to_vec();
+        let server = responsive(client, listed).first().copied().unwrap_or_else(|| client.random_server());
         let placement = client.fetch_placement(server)?;
-        let alive = placement.members().iter().filter(|member| member.is_alive);
+        let alive = Vec::from_iter(placement.members().iter().filter(|it| it.is_alive).map(|it| it.address));
+        // A stalled member is the likely reason for this command, so it must not hide the others' answers.
+        let answering = responsive(client, alive.clone());
+        let (asked, silent): (Vec<_>, Vec<_>) =
+            alive.iter().partition(|member| answering.is_empty() || answering.contains(member));
         let open = |address| Line::connect(address, &credential).map(|line| (address, line));
-        let lines: io::Result<Vec<_>> = alive.map(|member| open(member.address)).collect();
+        let lines: io::Result<Vec<_>> = asked.into_iter().map(open).collect();
         let lines = lines.map_err(|error| not_reached(&error, &credential))?;
+        silent.iter().for_each(|member| warn(*member, "does not answer; continuing without it"));
         question.watcher = RandomState::new().hash_one(std::process::id());
-        let (lines_max, answered_at) = (lines.len(), Instant::now());
-        Ok(Self { client, lines, lines_max, answered_at, credential, question, lost: Vec::new() })
+        let (lines_max, answered_at) = (alive.len(), Instant::now());
+        let lost = silent.iter().map(SocketAddr::to_string).collect();
+        Ok(Self { client, lines, lines_max, answered_at, credential, question, lost })
     }
 
     /// Polls once a second until `seconds` have passed, a signal arrives or `print` returns `false`. `print` is told
