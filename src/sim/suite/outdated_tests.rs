@@ -54,9 +54,17 @@ fn a_forgotten_member_that_was_paused_stays_out_also_after_a_restart() {
 }
 
 #[test]
+fn writes_in_flight_at_a_long_pause_bring_no_deleted_key_back() {
+    for settings in ["data=yes", "data=yes durability=sync", ""] {
+        let paused = away(settings, "pause n2\nrun 10s", 1);
+        check(&format!("{paused}forget n2 via n0\nrun 30s\nresume n2"), "n2", Some(FORGOTTEN));
+        check(&format!("{paused}run 100s\nresume n2"), "n2", None);
+    }
+}
+
+#[test]
 fn a_refused_member_holds_up_no_restart() {
-    let refused =
-        away("data=yes", "run 1s\npause n2\nrun 10s", 1) + "forget n2 via n0\nrun 30s\nresume n2\nrun 5s\n";
+    let refused = away("data=yes", "pause n2\nrun 10s", 1) + "forget n2 via n0\nrun 30s\nresume n2\nrun 5s\n";
     let restarts = "terminate n0\nstart n0\nrun 10s\nterminate n1\nstart n1";
     check(&(refused + restarts), "n1", None);
 }
@@ -98,7 +106,7 @@ fn an_absence_beyond_the_retained_tombstones_keeps_a_node_out() {
     for (settings, stop, back) in [
         ("data=yes", "terminate n2", "start n2\nrun 5s\nsaid n2\nstart n2"),
         ("data=yes", "partition n0 n1|n2", "heal\nrun 20s\nsaid n2\nstart n2"),
-        ("", "run 1s\npause n2", "resume n2"),
+        ("", "pause n2", "resume n2"),
     ] {
         check(&(away(settings, stop, 1_700) + back), "n2", Some(TOO_LONG));
     }

@@ -91,7 +91,7 @@ impl Holder {
     }
 
     /// Whether the client of a write may still retry it.
-    fn is_recent(&self, now: Instant, version: Version) -> bool {
+    pub(super) fn is_recent(&self, now: Instant, version: Version) -> bool {
         self.shared.clock.latest(now).since(Instant::from_nanos(version.time))
             < self.shared.settings.reply_window
     }
