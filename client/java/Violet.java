@@ -4886,8 +4886,8 @@ public final class Violet implements AutoCloseable {
         private static final long CLEANUP_PAUSE_MAX_MS = 500;
         /** An interrupted caller waits so long for its cleanup, because it may be about to close the client. */
         private static final long CLEANUP_WAIT_MS = 50;
-        /** Limits the running cleanups. Further locks are left to their TTL. */
-        private static final Semaphore CLEANUPS = new Semaphore(256);
+        /** Limits the running cleanups, of which a thread that is interrupted all the time causes 50. Further locks expire. */
+        private static final Semaphore CLEANUPS = new Semaphore(4096);
 
         private final Violet client;
         private final byte[] key;

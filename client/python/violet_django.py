@@ -328,7 +328,12 @@ class DualWriteCache(BaseCache):
 
     def set(self, key: object, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """Stores a value in both."""
-        self._old.set(key, value, self._timeout(timeout), version=version)
+        try:
+            self._old.set(key, value, self._timeout(timeout), version=version)
+        except Exception:
+            # Memcached removes the former value when it refuses a new one.
+            self._copy(key, version, _MISSING)
+            raise
         self._copy(key, version, self._timeout(timeout))
 
     def add(self, key: object, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:

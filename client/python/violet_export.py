@@ -47,7 +47,9 @@ SKEW_NANOS = 1_000_000_000
 #: By this ID, `load --as-of` knows that `written` tells when the line was read.
 WRITER = "8000000000000000"
 #: Django's default keys are KEY_PREFIX:VERSION:KEY.
-DJANGO_KEY = re.compile(rb"(.*?):\d+:", re.DOTALL)
+DJANGO_VERSION = re.compile(rb"(?=:\d+:)")
+#: Django's own keys show which number is the version.
+DJANGO_OWN = re.compile(rb"(.*?):\d+:(django\.contrib\.sessions|views\.decorators\.cache|template\.cache)\.")
 DJANGO_SESSION = b"django.contrib.sessions.cache"
 #: The keys that are certainly Django's.
 DJANGO_SIGN = re.compile(rb":\d+:|.*:\d+:(django\.contrib\.sessions|views\.decorators\.cache|template\.cache)\.")
@@ -67,6 +69,7 @@ class Dump:
     def __init__(self, out: BinaryIO, arguments: argparse.Namespace) -> None:
         self.out, self.arguments, self.keys = out, arguments, 0
         self.left_out: collections.Counter[str] = collections.Counter()
+        self.prefixes = KeyPrefixes()
         self.read_at = 0
         self.header = b'{"violet_dump":1}\n'
 
@@ -94,7 +97,8 @@ class Dump:
     def convert(self, key: bytes, value: bytes, flags: int | None) -> tuple[bytes, bytes, int | None]:
         arguments = self.arguments
         if arguments.django:
-            key, value, flags = django_key(key, arguments.key_prefix), django_value(key, value, flags), None
+            value, flags = django_value(key, value, flags), None
+            key = django_key(key, self.prefixes.of(key) if arguments.key_prefix is None else arguments.key_prefix)
         elif not arguments.as_is and DJANGO_SIGN.match(key):
             raise ExportError(
                 f"{shown(key)} is a key of Django's cache, which violet_django would not find; pass --django, "
@@ -117,6 +121,7 @@ class Dump:
         """Returns the exit code."""
         if self.arguments.django and self.left_out and not self.keys:
             raise ExportError("Django could read none of these keys")
+        self.prefixes.check()
         self.out.write(self.header + b'{"end":true,"keys":%d,"unread_partitions":0}\n' % self.keys)
         self.out.flush()
         kinds = ", ".join(f"{kind}: {count:,}" for kind, count in self.left_out.most_common())
@@ -142,13 +147,35 @@ def say(text: str) -> None:
 # Django. This program runs without the client, so it repeats the keys and values of violet_django.
 
 
-def django_key(key: bytes, prefix: bytes | None) -> bytes:
-    if prefix is None:
-        if not (parts := DJANGO_KEY.match(key)):
-            if DJANGO_SESSION in key:
-                raise ExportError(f"{shown(key)} does not show its KEY_PREFIX; pass --key-prefix")
+class KeyPrefixes:
+    """Finds the KEY_PREFIX of each key. It may contain a number between colons, and so may the rest of the key."""
+
+    def __init__(self) -> None:
+        self.certain = {b""}
+        self.guessed: dict[bytes, bytes] = {}
+
+    def of(self, key: bytes) -> bytes:
+        own = DJANGO_OWN.match(key)
+        candidates = [own[1]] if own else [key[: version.start()] for version in DJANGO_VERSION.finditer(key)]
+        if not candidates and DJANGO_SESSION in key:
+            raise ExportError(f"{shown(key)} does not show its KEY_PREFIX; pass --key-prefix")
+        if not candidates:
             raise LeftOut("not a key of Django's cache")
-        prefix = parts[1]
+        if len(candidates) == 1:
+            self.certain.add(candidates[0])
+        prefix = next((prefix for prefix in candidates if prefix in self.certain), candidates[0])
+        if prefix not in self.certain:
+            self.guessed.setdefault(prefix, key)
+        return prefix
+
+    def check(self) -> None:
+        """Fails unless another key has confirmed each guess."""
+        for prefix, key in self.guessed.items():
+            if prefix not in self.certain:
+                raise ExportError(f"the KEY_PREFIX of {shown(key)} is ambiguous; pass --key-prefix")
+
+
+def django_key(key: bytes, prefix: bytes) -> bytes:
     whole = b"django:%s:%s" % (hashlib.sha256(prefix).hexdigest()[:12].encode(), key)
     if len(whole) < KEY_BYTES_MAX:
         return whole
@@ -236,8 +263,9 @@ class Primary:
         return info.get("master_replid2")
 
     def read_identity(self) -> tuple[tuple[Any, ...], int]:
-        """What changes with a restart, a failover or a reshard, and the number of its slots."""
-        identity, slots = (self.read_role(), self.info(b"server").get("run_id")), 0
+        """What changes with a restart, a failover, a SWAPDB or a reshard, and the number of its slots."""
+        swaps = self.info(b"commandstats").get("cmdstat_swapdb", "").split(",")[0]
+        identity, slots = (self.read_role(), self.info(b"server").get("run_id"), swaps), 0
         if not self.is_cluster:
             return identity, slots
         lines = (line.split() for line in self.ask(b"CLUSTER", b"NODES").decode().splitlines())
@@ -251,7 +279,7 @@ class Primary:
 
     def check_unchanged(self) -> None:
         if self.read_identity()[0] != self.identity:
-            raise ExportError(f"{self.name} has had a restart, a failover or a reshard; export again")
+            raise ExportError(f"{self.name} has had a restart, a failover, a SWAPDB or a reshard; export again")
 
     def scan(self, pattern: bytes) -> Iterator[bytes]:
         cursor = b"0"
@@ -485,7 +513,7 @@ def parse_arguments() -> argparse.Namespace:
         django.add_argument("--django", action="store_true", help="convert Django's cache for violet_django")
         django.add_argument("--as-is", action="store_true", help="copy Django's keys unchanged, for the memcached port")
         source.add_argument(
-            "--key-prefix", type=os.fsencode, help="with --django and a KEY_FUNCTION: the KEY_PREFIX of all keys"
+            "--key-prefix", type=os.fsencode, help="with --django: the KEY_PREFIX of all keys, if they do not show it"
         )
     arguments = parser.parse_args()
     if arguments.django and arguments.prefix:

@@ -101,6 +101,14 @@ def move(name, source):
         visitor.start()
     try:
         site.deploy("writes")
+        # An instance that is not updated yet logs out a user whom an updated one has seen.
+        late = SESSIONS - 1
+        session = site.session(site.keys[late])
+        session["seen"] = time.time()
+        session.save()
+        site.logged_out.add(late)
+        old.delete(session.cache_key)
+        caches[f"{name}-new"].clear()
         pipe = f'set -o pipefail; {sys.executable} -B -m violet_export {source} --django | {CLIENT} load --as-of "$0"'
         subprocess.run(["bash", "-c", pipe, str(time.time())], check=True)
         site.deploy("reads")

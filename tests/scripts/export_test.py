@@ -173,6 +173,16 @@ class Export(unittest.TestCase):
         client.set(session, '{"user": 1}')
         self.assertEqual(export("redis", url, "--django")[0], 3)
 
+        client.flushall()
+        client.set("shop:7:1:count", 5)
+        code, _, _, errors = export("redis", url, "--django")
+        self.assertEqual((code, "pass --key-prefix" in errors), (3, True))
+        client.rename("shop:7:1:count", session.replace("shop", "shop:7"))
+        code, records, *_ = export("redis", url, "--django")
+        self.assertEqual(
+            (code, {key.split(":")[1] for key in records}), (0, {hashlib.sha256(b"shop:7").hexdigest()[:12]})
+        )
+
     def test_a_listing_may_begin_with_ok(self):
         for ending, expected in (b"END", 0), (b"ERROR locked try again later", 3):
             with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:

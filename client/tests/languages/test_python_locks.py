@@ -143,6 +143,24 @@ class Locks(unittest.TestCase):
         writes = [False] * 8 + [True]
         asyncio.run(run())
 
+    def test_hundreds_of_cancelled_waiters_leave_no_lock(self):
+        class Cancelled(violet.AsyncClient):
+            async def _ask(self, operation):
+                result = await super()._ask(operation)
+                if asyncio.current_task() in waiters:
+                    raise asyncio.CancelledError
+                return result
+
+        async def run():
+            async with Cancelled(SERVERS, WAITS, client_key_file=KEY_FILE) as client:
+                for count in 300, 1:
+                    waiters.extend(asyncio.ensure_future(client.lock(self.key, ttl=600)) for _ in range(count))
+                    await asyncio.wait(waiters)
+                    await asyncio.get_running_loop().run_in_executor(None, self.await_removal)
+
+        waiters = []
+        asyncio.run(run())
+
     def test_a_waiter_computes_by_itself_after_its_timeout(self):
         def hold_turn():
             return self.client.get_or_set(self.key, lambda: "waiter", timeout=0.1)

@@ -199,8 +199,10 @@ class Client(_BaseClient):
         `async with` or `await`. A positive `timeout` needs a `ttl`, because in redis-py it is the lifetime.
         """
         lease = _Lease(key, ttl, timeout)
+        # An interrupt after the acquisition would leave the lock behind, so nothing follows that.
+        lock = Lock(self, lease)
         _run_lease(self, lease, lease.acquire())
-        return Lock(self, lease)
+        return lock
 
     def get_or_set(self, key: Text, compute: Callable[[], Text], *, ttl: Ttl = 300, timeout: Ttl = 10) -> bytes:
         """Returns the value of a key. If it is missing, one caller of all processes stores `compute()` with `ttl`.

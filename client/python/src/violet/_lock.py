@@ -36,9 +36,10 @@ _LOCK_TTL, _LOCK_TIMEOUT = timedelta(seconds=30), timedelta(seconds=60)
 _LATE_ADD_MAX, _CLEANUP_PAUSE_MAX = 2.0, 0.5
 # An interrupted caller waits so long for its cleanup, because its process may be about to end.
 _CLEANUP_WAIT = 0.05
-# The running cleanups, which are threads or tasks. Further locks are left to their TTL.
-_CLEANUPS: Set[Any] = set()
-_CLEANUPS_MAX = 256
+# The running cleanups. Threads are limited, and further locks are left to their TTL.
+_CLEANUP_THREADS: Set[threading.Thread] = set()
+_CLEANUP_THREADS_MAX = 256
+_CLEANUP_TASKS: Set[Any] = set()
 
 
 def _pauses(longest: float = _POLL_MAX) -> Generator[float, None, None]:
@@ -207,9 +208,17 @@ class Lock:
         return self
 
     def __exit__(self, _: object, error: Optional[BaseException], __: object) -> None:
-        # The block's own exception must reach the caller.
-        with contextlib.suppress(*([] if error is None else [VioletError])):
+        try:
             self.release()
+        except VioletError:
+            # The block's own exception must reach the caller.
+            if error is None:
+                raise
+        except BaseException:
+            # An interrupt has come before the release began.
+            if not self._lease.is_released:
+                _start_cleanup(self._client, self._lease, _CLEANUP_WAIT)
+            raise
 
 
 class AsyncLock:
@@ -293,12 +302,12 @@ def _start_cleanup(client: "Client", lease: _Lease, wait: float) -> None:
         try:
             _run_steps(client, lease.clean_up())
         finally:
-            _CLEANUPS.discard(thread)
+            _CLEANUP_THREADS.discard(thread)
 
     lease.is_released = True
-    if lease.needs_cleanup() and len(_CLEANUPS) < _CLEANUPS_MAX:
+    if lease.needs_cleanup() and len(_CLEANUP_THREADS) < _CLEANUP_THREADS_MAX:
         thread = threading.Thread(target=clean_up, name="violet-lock-cleanup", daemon=True)
-        _CLEANUPS.add(thread)
+        _CLEANUP_THREADS.add(thread)
         # No thread starts while the interpreter ends.
         with contextlib.suppress(RuntimeError):
             thread.start()
@@ -311,11 +320,11 @@ async def _await_lease(client: "AsyncClient", lease: _Lease, steps: _Steps[Answe
 
     def start_cleanup() -> "Set[asyncio.Task[None]]":
         lease.is_released = True
-        if not lease.needs_cleanup() or len(_CLEANUPS) >= _CLEANUPS_MAX:
+        if not lease.needs_cleanup():
             return set()
         task = asyncio.ensure_future(_await_steps(client, lease.clean_up()))
-        _CLEANUPS.add(task)
-        task.add_done_callback(_CLEANUPS.discard)
+        _CLEANUP_TASKS.add(task)
+        task.add_done_callback(_CLEANUP_TASKS.discard)
         return {task}
 
     try:
