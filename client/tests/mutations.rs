@@ -112,6 +112,9 @@ fn check_request(datagram: &[u8], seen: &mut Seen) {
     // A port for both reads what is an envelope as one and all else as raw, unless that destroys.
     if as_protobuf != Err(Rejected::Drop(DropReason::NotProtobuf)) {
         assert_eq!(as_auto, as_protobuf);
+    } else if as_auto == Err(Rejected::Drop(DropReason::Checksum)) {
+        // It is a whole envelope but for the length of its ID: that ID comes first, and the checksum last.
+        assert_eq!([datagram[0], datagram[datagram.len() - 9]], [0x0a, 0x19]);
     } else if raw::is_doubtful_destruction(datagram) {
         let is_refused = matches!(as_auto, Err(Rejected::Answer { status: Status::Malformed, .. }));
         assert!(is_refused, "{as_auto:?}");

@@ -38,7 +38,13 @@ class Faulty(violet.Client):
 class Locks(unittest.TestCase):
     def setUp(self):
         self.client, self.key = Faulty(), uuid.uuid4().hex
-        self.addCleanup(self.client.close)
+
+    def tearDown(self):
+        # A cleanup that outlived its test would advance the virtual clock of a later one.
+        self.client.is_down, self.client.faults = False, []
+        self.client.close()
+        for cleanup in list(violet._CLEANUP_THREADS):
+            cleanup.join()
 
     def test_holders_exclude_each_other(self):
         def add_one(_):

@@ -66,6 +66,10 @@ class Sites(unittest.TestCase):
         for ports, routing in [((1, 2, 3), False), ((1,), True)]:
             self.start(*ports, routing=routing)
             self.check([70, 1, 160, 160], {2}, {2})
+            # The member that holds no key counts as near until a batch has gone there.
+            for _ in range(40):
+                self.client.get_many(KEYS)
+                self.network.now += 0.5
             self.network.sent.clear()
             self.client.get_many(KEYS)
             self.client.remove_many(KEYS)

@@ -283,7 +283,8 @@ fn watchers_see_grouped_writes_and_only_a_followed_key_runs_alone() {
     cluster.deliver(cluster.0.hosts[0].address, sent);
     assert_eq!([Metric::GroupedRequests, Metric::UngroupedKey].map(|it| cluster.count(0, it)), [63, 1]);
     let [hot, slow, steps] = poll();
-    assert_eq!(hot.matches(r#""key""#).count(), 8, "{hot}");
+    // One request in eight is sampled.
+    assert!((7..=9).contains(&hot.matches(r#""key""#).count()), "{hot}");
     assert_eq!(
         [slow.matches("waited for ").count(), steps.matches("answered by").count()],
         [64, 1],
