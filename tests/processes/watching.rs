@@ -95,7 +95,8 @@ fn follow_prints_its_pending_steps_before_a_signal_ends_it() {
 #[test]
 fn slow_names_a_stalled_member_of_a_strict_chain_even_while_it_stalls() {
     let (directory, port) = (tempfile::tempdir().expect("a directory"), ports::free(3));
-    let settings = ["--data", "--consistency=strict", "--suspect-after-ms=5000", "--fence-after-ms=4000"];
+    let settings =
+        ["--data", "--set=consistency=strict", "--set=suspect-after-ms=2000", "--set=fence-after-ms=1500"];
     let _cluster = Process::start_cluster(cluster(3, port, directory.path()).args(settings));
     let list = directory.path().join("servers.txt");
     let pids = std::fs::read_to_string(directory.path().join("pids.txt")).expect("the nodes' IDs");

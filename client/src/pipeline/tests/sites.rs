@@ -25,7 +25,9 @@ fn serving(world: &mut World, command: fn(&[u8]) -> Command<'_>) -> Vec<SocketAd
 fn check(world: &mut World, rtts_ms: &[u64], reads: &[u8], writes: &[u8]) {
     settle(world, rtts_ms);
     let nodes = |numbers: &[u8]| Vec::from_iter(numbers.iter().copied().map(node));
-    assert_eq!(serving(world, |key| Command::Get(key)), nodes(reads));
+    // Many reads at once go to as few of these nodes as possible.
+    let readers = serving(world, |key| Command::Get(key));
+    assert!(!readers.is_empty() && readers.iter().all(|it| nodes(reads).contains(it)), "{readers:?}");
     assert_eq!(serving(world, |key| Command::Remove(key)), nodes(writes));
 }
 

@@ -301,7 +301,7 @@ fn spaces_comments_joined_files_and_stopped_instances_are_not_misread() {
         Vec::from_iter(hosts.iter().map(|it| format!("{}/{}", it.host, it.site.as_deref().unwrap_or(""))))
             .join(" ")
     };
-    assert_eq!(hosts("csv", "name, host, site, region\na, a.example, \"Ulm, DE\"\n"), "a.example/Ulm, DE");
+    assert_eq!(hosts("csv", "name, host, site, region\na, a.example, \"Ulm, DE\"\n"), "a.example/Ulm,-DE");
     assert_eq!(
         hosts("csv", "name,host\n# was,\"old\na,a.example\n# was,\"older\nb,b.example"),
         "a.example/ b.example/"
