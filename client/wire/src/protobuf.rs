@@ -116,8 +116,9 @@ impl<'a> Envelope<'a> {
     }
 
     /// Whether a datagram is a whole message with a wrong checksum, whatever the length of its ID.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_wrong_checksum(datagram: &[u8]) -> bool {
+        const ID_TAG: u8 = (1 << 3 | WIRE_BYTES) as u8;
         #[cold]
         fn check(datagram: &[u8]) -> Option<bool> {
             let mut fields = Fields(datagram);
@@ -125,7 +126,7 @@ impl<'a> Envelope<'a> {
             let sum = fields.0.strip_prefix(&[(3 << 3 | WIRE_FIXED64) as u8])?;
             Some(u64::from_le_bytes(sum.try_into().ok()?) != checksum(id, payload))
         }
-        datagram.first() == Some(&((1 << 3 | WIRE_BYTES) as u8)) && check(datagram) == Some(true)
+        matches!(datagram, [ID_TAG, ..]) && check(datagram) == Some(true)
     }
 
     /// Whether the checksum matches the ID and payload.
