@@ -227,8 +227,10 @@ fn a_server_out_of_reach_is_passed_over() {
     let server = Server::open();
     let addresses = [unreachable(), server.address()];
     let script = Script::play(move || {
-        for _ in 0..GETS {
-            server.answer_hit(&server.receive(), b"here", 0);
+        // After a slow reply, the client measures its distance with probes.
+        let requests = std::iter::repeat_with(|| server.receive());
+        for get in requests.filter(|request| request.operation() != Operation::IsAlive).take(GETS) {
+            server.answer_hit(&get, b"here", 0);
         }
     });
     let mut both = client(&addresses, once());
