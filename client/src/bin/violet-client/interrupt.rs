@@ -1,4 +1,4 @@
-//! Defers Ctrl-C and SIGTERM until a command has printed its pending output or cleaned up. The signal then ends the process as usual.
+//! Defers Ctrl-C, SIGTERM and SIGHUP until a command has printed its pending output or cleaned up. The signal then ends the process as usual.
 //!
 //! On platforms other than Unix nothing is deferred.
 
@@ -61,7 +61,7 @@ impl Interrupt {
 #[cfg(unix)]
 mod unix {
     use super::{Duration, Sender};
-    use signal_hook::consts::{SIGINT, SIGTERM};
+    use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
     use signal_hook::iterator::Signals;
     use signal_hook::low_level::emulate_default_handler;
     use std::{io, thread};
@@ -73,7 +73,7 @@ mod unix {
     const FLUSH_TIME_MAX: Duration = Duration::from_secs(15);
 
     pub(super) fn forward(sender: Sender<i32>) -> io::Result<()> {
-        let mut signals = Signals::new(heeded(&[SIGINT, SIGTERM]))?;
+        let mut signals = Signals::new(heeded(&[SIGINT, SIGTERM, SIGHUP]))?;
         thread::spawn(move || {
             let Some(signal) = signals.forever().next() else { return };
             let _ = sender.send(signal);
