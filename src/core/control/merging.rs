@@ -229,7 +229,7 @@ impl Control {
             let text = format!(
                 "{address} and this node refuse each other: they belong to different clusters, and both hold data; correct \
                  data or servers, or start the joining node with an empty directory and copy its keys with dump and load; \
-                 merge-clusters=on merges the clusters, and keeps the last write of each key"
+                 merge-clusters=on merges the clusters, and keeps only the last write of each key, which can set counters back"
             );
             outbox.say(Level::Warn, "refused", text);
         }

@@ -285,7 +285,7 @@ impl Health {
                 "incomplete",
                 "incomplete partitions (out of memory or disk)",
                 self.affected(|report| Some(format!(" ({})", positive(report.incomplete)?))),
-                ROOM_REMEDY,
+                INCOMPLETE_REMEDY,
             ),
             (
                 "wiped",
@@ -417,6 +417,8 @@ const SEEDS_REMEDY: &str = "Start a majority of the seeds, or repair the network
      missing seeds run nowhere else, you can instead restart the nodes without them in the seed list.";
 const TCP_REMEDY: &str = "Open the members' port for TCP as well as UDP, with an MTU of at least 1,280. Repair, rebalancing and large values need it.";
 const ROOM_REMEDY: &str = "Add nodes, delete keys, or raise memory-mib (disk-mib with values=disk).";
+const INCOMPLETE_REMEDY: &str = "If the node's disk is full, free space on it. Otherwise add nodes, delete keys, or raise memory-mib \
+     (disk-mib with values=disk).";
 
 fn remedy_for_impairment(cause: &str) -> &'static str {
     match cause {
