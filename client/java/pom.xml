@@ -5,7 +5,7 @@
 
   <groupId>violet</groupId>
   <artifactId>violet-client</artifactId>
-  <version>0.8.0</version>
+  <version>0.9.0</version>
   <description>Client for the Violet key-value store</description>
 
   <licenses>

@@ -4,7 +4,7 @@
 # that, but the directory hides the keys from the host's other users:
 #
 #   mkdir -m 700 keys
-#   for name in cluster client; do docker run --rm violet:0.8.0 keygen > keys/$name.key; done
+#   for name in cluster client; do docker run --rm violet:0.9.0 keygen > keys/$name.key; done
 #   chmod 644 keys/*.key
 #
 # No port is published, and every request needs the client key.
@@ -27,7 +27,7 @@ x-check: &check
   start_period: 60s
 
 x-node: &node
-  image: violet:0.8.0
+  image: violet:0.9.0
   environment: *settings
   secrets: [violet-cluster-key, violet-client-key]
   read_only: true

@@ -5,7 +5,7 @@
 pub use git_version::git_version;
 
 /// The release, as the workspace's manifest has it.
-pub const VERSION: &str = "0.8.0";
+pub const VERSION: &str = "0.9.0";
 
 /// The text of `--version`: the release, and the commit in a release build of a Git checkout.
 ///

@@ -59,7 +59,7 @@ from ._results import (
     VioletError,
 )
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 __all__ = [
     "AsyncClient",
