@@ -14,10 +14,12 @@ const SOURCES_AWAITED_FOR: Duration = Duration::from_secs(2);
 /// What was published last.
 #[derive(Debug, Default)]
 pub(super) struct Published {
-    /// The current and the absent partitions.
+    /// The current and the refused partitions.
     copies: Option<(PartitionSet, PartitionSet)>,
     /// The partitions that only absent members may have.
     absent: PartitionSet,
+    /// Whether those members are all back, so that commands wait for them.
+    are_absent_back: bool,
     /// The absent partitions of the configuration, and since when they have been the same.
     unsourced: (PartitionSet, Instant),
     /// Until when the writes that began without a configuration may be acknowledged.
@@ -55,7 +57,8 @@ impl Configurator {
         } else {
             &state.published.absent
         });
-        let copies = Some((current, state.published.absent.clone()));
+        let refused = (!state.published.are_absent_back).then(|| state.published.absent.clone());
+        let copies = Some((current, refused.unwrap_or_default()));
         if let Some((current, absent)) =
             copies.as_ref().filter(|_| self.is_on && copies != state.published.copies)
         {
@@ -124,8 +127,9 @@ impl Step<'_, '_> {
         published.absent = absent;
         let matters = |partitions: &PartitionSet| !partitions.intersection(&published.absent).is_empty();
         let members: Vec<_> = members.into_iter().filter(|(_, it)| matters(it)).map(|(id, _)| id).collect();
-        if self.state.value.is_some() && members.iter().all(|id| self.is_available(*id)) {
-            // They are about to be activated, so commands wait.
+        self.state.published.are_absent_back = members.iter().all(|id| self.is_available(*id));
+        if self.state.value.is_some() && self.state.published.are_absent_back {
+            // They are about to be activated.
             self.state.published.absent = PartitionSet::default();
         }
         members.into_iter().filter(|id| !self.is_available(*id)).map(MemberId).collect()
