@@ -143,6 +143,12 @@ impl Guard {
         self.standing(|it| it.refusal.is_some())
     }
 
+    /// Whether the guard rests on a configuration, and not on timeouts.
+    #[must_use]
+    pub fn has_configuration(&self) -> bool {
+        self.standing(|it| matches!(it.awaited, Awaited::Active(_)))
+    }
+
     /// Whether item writes wait for unavailable replicas.
     #[must_use]
     pub fn awaits_replicas(&self) -> bool {
@@ -164,7 +170,7 @@ impl Guard {
     /// Ends the lease, because the clock that measures it has stood still.
     pub(super) fn suspend(&self, now: Instant) {
         self.suspended_at.store(now.as_nanos(), Ordering::SeqCst);
-        if self.standing(|it| matches!(it.awaited, Awaited::Active(_))) {
+        if self.has_configuration() {
             self.holds_until.store(0, Ordering::SeqCst);
         }
     }
