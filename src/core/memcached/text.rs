@@ -119,8 +119,12 @@ pub(super) fn length(word: &[u8]) -> Option<usize> {
 }
 
 pub(super) fn push_number(number: u64, out: &mut Vec<u8>) {
+    // Most flags are 0.
+    if number == 0 {
+        return out.push(b'0');
+    }
     let (mut digits, mut at, mut rest) = ([0; 20], 20, number);
-    while at == 20 || rest != 0 {
+    while rest != 0 {
         at -= 1;
         (digits[at], rest) = (b'0' + (rest % 10) as u8, rest / 10);
     }

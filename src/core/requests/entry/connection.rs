@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use violet_base::config::BatchExecution;
 use violet_base::metrics::Metric;
 use violet_base::time::{Duration, Instant};
-use violet_wire::item::Verb;
+use violet_wire::item::{Command, Verb};
 use violet_wire::{Key, MessageId, Status};
 
 impl Requests {
@@ -27,18 +27,26 @@ impl Requests {
         local: LocalCommand<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Option<Outcome<'a>> {
-        let outcome = self.protocol.execute_alone(turn, permission, local, scratch);
-        if self.shared.watch.needs_attention(turn.now, local.received_at) && outcome.is_some() {
-            self.report_local(turn.now, *client, local);
+        let LocalCommand { key, command, received_at, .. } = local;
+        let outcome = self.protocol.execute_alone(turn, permission, local, scratch)?;
+        if self.shared.watch.needs_attention(turn.now, received_at) {
+            self.report_local(turn.now, client, key, command, received_at);
         }
-        outcome
+        Some(outcome)
     }
 
     #[cold]
     #[inline(never)]
-    fn report_local(&self, now: Instant, client: Option<SocketAddr>, local: LocalCommand<'_>) {
-        let LocalCommand { key, command, received_at, .. } = local;
-        let request = Sample { key, name: command.name, is_write: command.verb != Verb::Get, client };
+    fn report_local(
+        &self,
+        now: Instant,
+        client: &Option<SocketAddr>,
+        key: &Key,
+        command: &Command<'_>,
+        received_at: Instant,
+    ) {
+        let request =
+            Sample { key, name: command.name, is_write: command.verb != Verb::Get, client: *client };
         let kind = kind_of(metric_of(command.verb));
         self.shared.watch.on_request(now, now.since(received_at), (kind, None), request);
     }
@@ -149,12 +157,13 @@ impl Requests {
         &self,
         turn: &mut Turn<'_>,
         client: &Option<SocketAddr>,
-        local: LocalCommand<'_>,
+        (key, command): (&Key, &Command<'_>),
+        received_at: Instant,
     ) {
-        if self.shared.watch.needs_attention(turn.now, local.received_at) {
-            self.report_local(turn.now, *client, local);
+        if self.shared.watch.needs_attention(turn.now, received_at) {
+            self.report_local(turn.now, client, key, command, received_at);
         }
-        turn.outbox.take_up(local.received_at).count(Metric::RequestsPut);
+        turn.outbox.take_up(received_at).count(Metric::RequestsPut);
         [Metric::InternalRequests, Metric::Answered, Metric::MemcachedMerged]
             .into_iter()
             .for_each(|it| turn.outbox.count(it));
