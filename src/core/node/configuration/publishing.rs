@@ -14,8 +14,8 @@ const SOURCES_AWAITED_FOR: Duration = Duration::from_secs(2);
 /// What was published last.
 #[derive(Debug, Default)]
 pub(super) struct Published {
-    /// The current and the refused partitions.
-    copies: Option<(PartitionSet, PartitionSet)>,
+    /// The current and the absent partitions, with the state of the latter.
+    copies: Option<(PartitionSet, PartitionSet, ItemCopy)>,
     /// The partitions that only absent members may have.
     absent: PartitionSet,
     /// Whether those members are all back, so that commands wait for them.
@@ -57,14 +57,14 @@ impl Configurator {
         } else {
             &state.published.absent
         });
-        let refused = (!state.published.are_absent_back).then(|| state.published.absent.clone());
-        let copies = Some((current, refused.unwrap_or_default()));
-        if let Some((current, absent)) =
+        let of_absent = if state.published.are_absent_back { ItemCopy::Returning } else { ItemCopy::Absent };
+        let copies = Some((current, state.published.absent.clone(), of_absent));
+        if let Some((current, absent, _)) =
             copies.as_ref().filter(|_| self.is_on && copies != state.published.copies)
         {
             self.states.guard.publish_copies(|partition| match current.contains(partition) {
                 true => ItemCopy::Current,
-                false if absent.contains(partition) => ItemCopy::Absent,
+                false if absent.contains(partition) => of_absent,
                 false => ItemCopy::Outdated,
             });
         }

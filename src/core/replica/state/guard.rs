@@ -45,6 +45,8 @@ pub enum ItemCopy {
     Outdated,
     /// No active member has a current copy, and absent members may have one.
     Absent,
+    /// The absent members are back, but have yet to share their items. Commands and scans wait.
+    Returning,
 }
 
 /// What the guard knows beyond the lease and the copies.
