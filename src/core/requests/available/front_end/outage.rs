@@ -9,8 +9,8 @@ use crate::requests::shared::RequestContext;
 use violet_base::time::{Duration, Instant};
 use violet_wire::Key;
 
-/// The survivors of a mass crash may fence themselves, and serve again within this time. A cache waits that long for a
-/// reachable replica, which would otherwise turn all its keys into misses.
+/// The survivors may fence themselves when most members fail and when they return, and serve again within this time.
+/// A cache waits that long for a reachable replica, which would otherwise turn all its keys into misses.
 const SURVIVORS_SYNC_WITHIN: Duration = Duration::from_secs(4);
 
 impl FrontEnd {
@@ -44,10 +44,12 @@ impl FrontEnd {
         if !replicas.any(is_available) {
             return true;
         }
+        let changes = (0..).zip(turn.view.members()).map(|(index, member)| match turn.is_usable(index) {
+            true => member.peer.unreachable_at(),
+            false => member.peer.heard_at(),
+        });
         // A fence clears this node's suspicions, so the failed members look reachable for a moment.
-        let failed = (0..).zip(turn.view.members()).filter(|(index, _)| !turn.is_usable(*index));
-        let since =
-            failed.map(|(_, it)| it.peer.heard_at()).fold(self.shared.states.fenced_at(), Instant::max);
+        let since = changes.fold(self.shared.states.fenced_at(), Instant::max);
         SURVIVORS_SYNC_WITHIN <= turn.now.since(since)
     }
 }
