@@ -182,6 +182,19 @@ fn the_guard_leaves_no_stale_read_unless_the_last_copy_is_given_up() {
 }
 
 #[test]
+fn a_guarded_write_is_lost_only_if_its_whole_side_is_forgotten_and_emptied() {
+    for (forgotten, claim) in [(&[0][..], NO_LOSS), (&[1], NO_LOSS), (&[1, 2], "copies-lost")] {
+        let mut faults = FaultLog::default();
+        faults.partitions.push(Partition::new([(0, 1), (1, 0), (0, 2), (2, 0)].into(), at(20)));
+        for &node in forgotten {
+            faults.forgotten.push((node, at(40)));
+            faults.note_disk_loss(node, at(90 + 20 * node as u64));
+        }
+        assert_eq!(claim_of(&Config::default(), &faults, &[(10, Set), (30, Set)], (200, Some(0))), claim);
+    }
+}
+
+#[test]
 fn the_guard_may_refuse_only_while_half_of_the_members_are_away() {
     for (nodes, down, has_returned, may_refuse) in
         [(2, 1, false, true), (3, 1, false, false), (3, 2, false, true), (3, 2, true, false)]
