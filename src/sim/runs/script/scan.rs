@@ -66,8 +66,9 @@ impl Script {
         let commands: Vec<String> =
             names.iter().map(|name| format!("set {name} 0 0 {size}; x*{size}")).collect();
         let replies = self.memcached(&format!("{node} {}", commands.join("; ")), true)?.concat();
-        let stored: Vec<_> =
-            names.into_iter().zip(replies.split("; ")).filter(|(_, reply)| *reply == "STORED").collect();
+        // The text of an error can contain the separator.
+        let replies = replies.split("; ").filter(|reply| !reply.starts_with(char::is_lowercase));
+        let stored: Vec<_> = names.into_iter().zip(replies).filter(|(_, reply)| *reply == "STORED").collect();
         let failed = count - stored.len();
         self.scans.written.extend(stored.into_iter().map(|(name, _)| name.into_bytes()));
         Ok(if failed == 0 { Vec::new() } else { vec![format!("{failed} failed")] })
