@@ -1,6 +1,7 @@
 """Sends marked keys and values over each path of a cluster, and records the packets of each phase."""
 
 import json
+import math
 import os
 import socket
 import ssl
@@ -9,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+import violet
 from harness.launcher import WAIT_SECONDS, Failed
 from upgrade.keyed import KeyedCluster
 
@@ -17,6 +19,12 @@ from .wire import Packet, Wire
 SMALL_BYTES, FRAGMENTED_BYTES, LARGE_BYTES = 100, 8_000, 200_000
 # The node that is asked must lack one of a phase's random keys, or no read is forwarded.
 KEYS = 40
+
+
+def prefer_streams(client: violet.Client, is_preferred: bool) -> None:
+    """Fixes the client's choice of transport. It otherwise follows the measured RTT, and so the host's load."""
+    client._link.streams_from = -math.inf if is_preferred else math.inf
+    client._link.local_until = math.inf
 
 
 class Planted:
@@ -68,6 +76,7 @@ class Traffic:
             if cluster.mode.value_bytes_max >= LARGE_BYTES:
                 sizes += [("large", Planted(KEYS, LARGE_BYTES), "stream bulk", "stream bulk")]
             for name, planted, write_paths, read_paths in sizes:
+                prefer_streams(client, name == "large")
                 with self._phase(f"{name} writes", write_paths, planted.key, planted.value):
                     for key, value in planted.pairs.items():
                         (client.put if name == "small" else client.set)(key, value)
@@ -75,12 +84,14 @@ class Traffic:
                     items = map(client.get_item, planted.pairs)
                     expect([item and item.value for item in items] == [*planted.pairs.values()], f"{name} reads")
             batch = Planted(60, SMALL_BYTES)
+            prefer_streams(client, False)
             with self._phase("batch writes", "request frame", batch.key, batch.value):
                 client.put_many(batch.pairs.items())
             # A new client opens no stream before it knows that the servers are Violet's.
             with cluster.connect(cluster.nodes[:1]) as new, self._phase("batch reads", "reply frame", batch.value):
                 expect(new.get_many(batch.pairs) == [*batch.pairs.values()], "batch reads")
             if cluster.mode.value_bytes_max >= LARGE_BYTES:
+                prefer_streams(client, True)
                 with self._phase("streamed batch", "stream frame", batch.value):
                     expect(client.get_many(batch.pairs) == [*batch.pairs.values()], "streamed batch")
             with self._phase("scan", "reply frame", batch.key):
