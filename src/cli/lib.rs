@@ -158,21 +158,29 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
     let parent = matches.get_one::<u32>("exit-with-parent");
     parent.copied().map_or(Ok(()), exit_with_parent)?;
     let mut backoff = resolve::Backoff::default();
-    let (mut boot, unused) = loop {
-        admin.iter().for_each(|admin| admin.set_resolving(booted.is_err()));
-        match booted {
-            Ok(booted) => break booted,
-            Err(why) => backoff.wait(&why, &progress),
-        }
+    let (server, members, unused) = loop {
+        let why = match booted {
+            Ok((mut boot, unused)) => {
+                admin.iter().for_each(|admin| admin.set_resolving(false));
+                progress.enter(Phase::Loading);
+                boot.is_supervised = parent.is_some();
+                let members = boot.members.clone();
+                match Server::start_with(&config, clock, boot, Arc::clone(&credentials)) {
+                    Err(error) if unused.has_names && backoff.awaits_seeds(&error, &config) => {
+                        error.to_string()
+                    }
+                    started => break (started?, members, unused),
+                }
+            }
+            Err(why) => why,
+        };
+        admin.iter().for_each(|admin| admin.set_resolving(true));
+        backoff.wait(&why, &progress);
         if signals.pending().any(is_shutdown) {
             return Ok(ExitCode::SUCCESS);
         }
         booted = resolve::try_boot(matches, &mut config, &credentials, clock)?;
     };
-    progress.enter(Phase::Loading);
-    boot.is_supervised = parent.is_some();
-    let members = boot.members.clone();
-    let server = Server::start_with(&config, clock, boot, Arc::clone(&credentials))?;
     if let Some(admin) = &admin {
         admin.serve(server.node());
     }

@@ -5,13 +5,14 @@ use super::notify::{Phase, Startup};
 use super::settings;
 use clap::ArgMatches;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use violet_base::config::Config;
 use violet_cli_support::text;
+use violet_core::control::id_negotiation::Refusal;
 use violet_core::node::Boot;
-use violet_server::Clock;
 use violet_server::credentials::Credentials;
 use violet_server::startup;
+use violet_server::{Clock, StartError};
 use violet_startup::{BootError, Unused};
 
 /// The initial and the longest delay between lookups. The delay doubles with each retry.
@@ -48,16 +49,26 @@ pub fn try_boot(
 pub struct Backoff {
     delay: Duration,
     logged: String,
+    /// When the seeds first failed to show that the data directory has moved.
+    unlisted_since: Option<Instant>,
 }
 
 impl Backoff {
+    /// Whether to retry a refused start, because the seeds' names may not have all their addresses yet. After a restart of all
+    /// pods, for example, a name can stand for this node alone.
+    pub fn awaits_seeds(&mut self, error: &StartError, config: &Config) -> bool {
+        matches!(error, StartError::Refused(Refusal::Unlisted { .. }))
+            && self.unlisted_since.get_or_insert_with(Instant::now).elapsed().as_secs()
+                < config.await_members_s
+    }
+
     /// Sleeps until the next attempt.
     pub fn wait(&mut self, why: &str, progress: &Startup) {
         if self.logged != why {
             eprintln!("violet: {}; not ready, retrying", text::shown(why));
-            progress.enter(Phase::Resolving(why.to_owned()));
             why.clone_into(&mut self.logged);
         }
+        progress.enter(Phase::Resolving(why.to_owned()));
         self.delay = (self.delay * 2).clamp(DELAY.0, DELAY.1);
         std::thread::sleep(self.delay);
     }

@@ -126,6 +126,8 @@ pub struct Listed {
     pub skipped: Vec<String>,
     /// Why some seed cannot reach this node.
     pub unreachable: Option<loopback::Unreachable>,
+    /// Whether an address comes from a host name, which may stand for more addresses later.
+    pub has_names: bool,
 }
 
 /// The entries of the seed list that a starting node does not use.
@@ -135,6 +137,8 @@ pub struct Unused {
     pub unknown: Vec<ServersError>,
     /// Warnings about loopback addresses; see [`Listed::skipped`].
     pub skipped: Vec<String>,
+    /// See [`Listed::has_names`].
+    pub has_names: bool,
 }
 
 /// The node's startup state, and the seeds that are not part of it. `has_data` says whether its directory has data.
@@ -152,7 +156,7 @@ pub fn boot(
     check_storage(config)?;
     let cluster_config = cluster_config(config, secrets)?;
     let [client_keys, read_only_keys] = [Role::Client, Role::ReadOnly].map(|role| secrets.keys(role));
-    let Listed { members: list, mut unknown, mut skipped, unreachable } = members(config)?;
+    let Listed { members: list, mut unknown, mut skipped, unreachable, has_names } = members(config)?;
     unreachable.map_or(Ok(()), Err)?;
     skipped.extend(loopback::check_listen_address(config.listen, config.address()));
     let members: Vec<SocketAddr> = list.iter().map(|(address, _)| *address).collect();
@@ -184,7 +188,7 @@ pub fn boot(
             log,
             huge_pages: true,
         },
-        Unused { unknown, skipped },
+        Unused { unknown, skipped, has_names },
     ))
 }
 
@@ -398,7 +402,9 @@ fn parse_members(path: &Path, text: &str, own: SocketAddr) -> Result<Listed, Boo
         };
         members.push((server.address, site));
     }
-    Ok(Listed { members, unknown, skipped, unreachable: loopback::check_own_address(own, &servers) })
+    let has_names = servers.iter().any(|server| server.name.parse::<SocketAddr>().is_err());
+    let unreachable = loopback::check_own_address(own, &servers);
+    Ok(Listed { members, unknown, skipped, unreachable, has_names })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::{client, free_address, get, refusal, serve};
 use crate::fixture::{Process, wait_until};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -158,6 +158,37 @@ fn a_clone_is_refused_and_its_directory_is_untouched() {
     assert!(line.contains(&format!("running at {address}")) && line.contains("--separate-cluster"), "{line}");
     assert!(output.status.code() == Some(2) && snapshot(&copy) == before);
     assert!(refusal(&original, free_address()).contains("belongs to the running process"));
+}
+
+#[test]
+fn a_moved_node_waits_for_a_name_to_list_its_members() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (list, data) = (root.path().join("servers.txt"), root.path().join("moving"));
+    let [staying, old, new] = [free_address(), free_address(), free_address()];
+    let flags = format!("--servers {staying},{old}");
+    let (stayer, mover) =
+        (Node::start(&root.path().join("staying"), staying, &flags), Node::start(&data, old, &flags));
+    mover.await_members(2);
+    mover.stop();
+    // The test cannot change DNS, so the list stands in for it.
+    let name = format!("localhost:{}\n", free_address().port());
+    std::fs::write(&list, &name).expect("a file");
+    let mut command = serve(&data, new);
+    command.args(["--gossip", "wan", "--servers"]).arg(&list);
+    let mut waiting = Process::spawn(command.stdout(Stdio::null()));
+    let mut line = String::new();
+    let mut log = BufReader::new(waiting.child.stderr.take().expect("a pipe"));
+    log.read_line(&mut line).expect("text");
+    assert!(line.contains("last used at") && line.contains("retrying"), "{line}");
+    waiting.kill();
+    let output = command.args(["--await-members-s", "1"]).output().expect("the binary runs");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+
+    let moved = Node::start(&data, new, &format!("--gossip wan --servers {}", list.display()));
+    moved.await_readyz("waiting for host names to resolve");
+    std::fs::write(&list, format!("{name}{staying}\n")).expect("a file");
+    moved.await_members(2);
+    stayer.await_members(2);
 }
 
 #[test]
