@@ -99,7 +99,13 @@ impl KeyChecker<'_> {
         }
         let (holders, replicas) =
             (&previous.after.holders, [&previous.after.replicas[..], &round.before.replicas]);
-        if self.exemptions.may_destroy_all(holders, replicas, previous.window, round.window.until) {
+        // If a round's write is lost before the round ends, `holders` are those of an older version.
+        let is_running = |node: &usize| !self.exemptions.is_out(*node, Window::at(previous.window.since));
+        let written: Vec<usize> = previous.before.replicas.iter().copied().filter(is_running).collect();
+        let has_write = self.key.calls[previous.calls.clone()].iter().any(|it| it.command != Command::Get);
+        let may_destroy =
+            |holders| self.exemptions.may_destroy_all(holders, replicas, previous.window, round.window.until);
+        if may_destroy(holders) || (has_write && !written.is_empty() && may_destroy(&written)) {
             return Some(Exemption::CopiesLost);
         }
         let life = Window { since: self.key.rounds[0].window.since, ..round.window };

@@ -154,6 +154,20 @@ fn an_item_may_be_lost_only_if_every_holder_stops_before_its_fsync() {
 }
 
 #[test]
+fn a_replica_that_was_down_during_a_write_does_not_preserve_it() {
+    let calls = [(2_000, Set(None), Done), (9_000, Get, Missing)];
+    for (is_down, claim) in [(true, ""), (false, ATOMIC)] {
+        let mut history = History::default();
+        if is_down {
+            history.faults.begin_outage(0, OutageKind::Down, BEGIN + SECOND);
+            history.faults.end_outage(0, BEGIN + 4 * SECOND);
+        }
+        history.faults.note_lossy_end(1, BEGIN + 3 * SECOND, Some(2 * SECOND));
+        assert_eq!(claim_of(&history, Kind::Lasting, &calls), claim, "{is_down}");
+    }
+}
+
+#[test]
 fn a_pause_excuses_two_coordinators_and_a_crash_does_not() {
     let passes = |kind, strain, number| {
         let mut history = History::default();
