@@ -1,6 +1,7 @@
 //! Commands that move data succeed only if it has moved.
 
 use super::*;
+use rustix::process::Signal;
 
 fn stats(nodes: &mut Nodes, index: usize) -> serde_json::Value {
     serde_json::from_str(&nodes.client.stats(nodes.addresses[index]).unwrap()).unwrap()
@@ -39,6 +40,20 @@ fn a_crash_during_a_leave_is_not_a_success() {
     wait_until(|| stats(&mut nodes, 1)["leaving"] == true);
     nodes.kill(1);
     finish(leave, "", 3, "before it had handed off");
+}
+
+#[test]
+fn a_pause_during_a_leave_is_not_taken_for_a_crash() {
+    let mut nodes = Nodes::with_settings(3, 1, "--forget-after-ms 600000 --suspect-after-ms 9000");
+    nodes.check("load", &lines(0..100, "v"), 0, "");
+    let leave = Nodes::command_at(&nodes.addresses[1].to_string(), "leave --wait-seconds 4");
+    wait_until(|| stats(&mut nodes, 1)["leaving"] == true);
+    // The leave cannot end without this receiver.
+    nodes.processes[2].signal(Signal::STOP);
+    nodes.processes[1].signal(Signal::STOP);
+    std::thread::sleep(Duration::from_secs(3));
+    nodes.processes[1].signal(Signal::CONT);
+    finish(leave, "", 3, "its leave continues");
 }
 
 #[test]

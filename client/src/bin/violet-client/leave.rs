@@ -13,7 +13,6 @@ use violet_stats::Stats;
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// The other members notice within this time that a node is gone.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
-const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// The options of `leave`.
 #[derive(Debug, clap::Args)]
@@ -57,11 +56,19 @@ pub fn run(
         .collect();
     begin(client, server)?;
     let (begun, limit) = (Instant::now(), Duration::from_secs(arguments.wait_seconds));
-    while !client.wait_until_gone(
-        address,
-        PROGRESS_EVERY.min(limit.saturating_sub(begun.elapsed())),
-        |_| {},
-    )? {
+    loop {
+        let wait = PROGRESS_EVERY.min(limit.saturating_sub(begun.elapsed()));
+        if client.wait_until_gone(address, wait, |_| {})? {
+            match advertised.map_or(Ok(Silence::Left), |_| explain(client, address, &stats, &others))? {
+                Silence::Left => return report.left(name),
+                Silence::Crashed => {
+                    return Err(Failure::NotReached(format!(
+                        "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
+                    )));
+                }
+                Silence::Paused => {}
+            }
+        }
         if limit <= begun.elapsed() {
             return Err(Failure::StillThere(name.clone(), arguments.wait_seconds));
         }
@@ -82,12 +89,6 @@ pub fn run(
             )));
         }
     }
-    if advertised.is_some() && has_failed(client, &stats, &others) {
-        return Err(Failure::NotReached(format!(
-            "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
-        )));
-    }
-    report.left(name)
 }
 
 /// The remaining work. The node frees its keys only after the others have copied them.
@@ -115,8 +116,21 @@ fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
     }
 }
 
-/// Whether the other members saw a crash rather than a completed leave.
-fn has_failed(client: &mut Client, node: &Stats, others: &[SocketAddr]) -> bool {
+/// Why a leaving node has stopped answering.
+enum Silence {
+    Left,
+    Crashed,
+    /// It answers again.
+    Paused,
+}
+
+/// Asks the other members and the silent node until one of them explains the silence.
+fn explain(
+    client: &mut Client,
+    address: SocketAddr,
+    node: &Stats,
+    others: &[SocketAddr],
+) -> Result<Silence, Error> {
     let begun = Instant::now();
     while begun.elapsed() < CONFIRMED_WITHIN {
         let stats: Vec<_> =
@@ -125,14 +139,16 @@ fn has_failed(client: &mut Client, node: &Stats, others: &[SocketAddr]) -> bool 
         // The ID tells the node from a dead member that had its address before.
         let verdicts: Vec<_> = down.filter(|member| member.id == node.id).map(|member| member.left).collect();
         if stats.is_empty() || verdicts.contains(&true) {
-            return false;
+            return Ok(Silence::Left);
+        }
+        if !client.wait_until_gone(address, Duration::ZERO, |_| {})? {
+            return Ok(Silence::Paused);
         }
         if verdicts.len() == stats.len() {
             break;
         }
-        std::thread::sleep(POLL_EVERY);
     }
-    true
+    Ok(Silence::Crashed)
 }
 
 #[cfg(test)]
