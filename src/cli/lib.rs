@@ -165,8 +165,9 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
                 progress.enter(Phase::Loading);
                 boot.is_supervised = parent.is_some();
                 let members = boot.members.clone();
-                match Server::start_with(&config, clock, boot, Arc::clone(&credentials)) {
-                    Err(error) if unused.has_names && backoff.awaits_seeds(&error, &config) => {
+                let start = || Server::start_with(&config, clock, boot, Arc::clone(&credentials));
+                match backoff.standing_refusal(&members).map_or_else(start, Err) {
+                    Err(error) if unused.has_names && backoff.awaits_seeds(&error, &members, &config) => {
                         error.to_string()
                     }
                     started => break (started?, members, unused),

@@ -4,6 +4,7 @@ use super::failure::Failure;
 use super::notify::{Phase, Startup};
 use super::settings;
 use clap::ArgMatches;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use violet_base::config::Config;
@@ -51,15 +52,23 @@ pub struct Backoff {
     logged: String,
     /// When the seeds first failed to show that the data directory has moved.
     unlisted_since: Option<Instant>,
+    /// The seeds of the last such start, and its refusal.
+    unlisted: Option<(Vec<SocketAddr>, Refusal)>,
 }
 
 impl Backoff {
-    /// Whether to retry a refused start, because the seeds' names may not have all their addresses yet. After a restart of all
+    /// The last refusal, unless there is a new seed. Another attempt would admit a copy whenever its old peers are briefly silent.
+    pub fn standing_refusal(&self, seeds: &[SocketAddr]) -> Option<StartError> {
+        let (tried, refusal) = self.unlisted.as_ref()?;
+        seeds.iter().all(|seed| tried.contains(seed)).then(|| refusal.clone().into())
+    }
+
+    /// Whether to wait after a refused start, because the seeds' names may not have all their addresses yet. After a restart of all
     /// pods, for example, a name can stand for this node alone.
-    pub fn awaits_seeds(&mut self, error: &StartError, config: &Config) -> bool {
-        matches!(error, StartError::Refused(Refusal::Unlisted { .. }))
-            && self.unlisted_since.get_or_insert_with(Instant::now).elapsed().as_secs()
-                < config.await_members_s
+    pub fn awaits_seeds(&mut self, error: &StartError, seeds: &[SocketAddr], config: &Config) -> bool {
+        let StartError::Refused(refusal @ Refusal::Unlisted { .. }) = error else { return false };
+        self.unlisted = Some((seeds.to_vec(), refusal.clone()));
+        self.unlisted_since.get_or_insert_with(Instant::now).elapsed().as_secs() < config.await_members_s
     }
 
     /// Sleeps until the next attempt.

@@ -2,6 +2,7 @@
 
 use super::{client, free_address, get, refusal, serve};
 use crate::fixture::{Process, wait_until};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -174,15 +175,16 @@ fn a_moved_node_waits_for_a_name_to_list_its_members() {
     let name = format!("localhost:{}\n", free_address().port());
     std::fs::write(&list, &name).expect("a file");
     let mut command = serve(&data, new);
-    command.args(["--gossip", "wan", "--servers"]).arg(&list);
+    command.args(["--gossip", "wan", "--await-members-s", "4", "--servers"]).arg(&list);
     let mut waiting = Process::spawn(command.stdout(Stdio::null()));
     let mut line = String::new();
     let mut log = BufReader::new(waiting.child.stderr.take().expect("a pipe"));
     log.read_line(&mut line).expect("text");
     assert!(line.contains("last used at") && line.contains("retrying"), "{line}");
-    waiting.kill();
-    let output = command.args(["--await-members-s", "1"]).output().expect("the binary runs");
-    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    // Silence must not overturn the refusal.
+    stayer.process.signal(Signal::STOP);
+    assert_eq!(waiting.wait().code(), Some(2));
+    stayer.process.signal(Signal::CONT);
 
     let moved = Node::start(&data, new, &format!("--gossip wan --servers {}", list.display()));
     moved.await_readyz("waiting for host names to resolve");
