@@ -43,6 +43,17 @@ fn a_crash_during_a_leave_is_not_a_success() {
 }
 
 #[test]
+fn a_leave_that_no_member_confirms_is_not_a_success() {
+    let mut nodes = Nodes::with_settings(2, 1, "--forget-after-ms 600000 --suspect-after-ms 9000");
+    nodes.check("load", &lines(0..100, "v"), 0, "");
+    nodes.processes[0].signal(Signal::STOP);
+    let leave = Nodes::command_at(&nodes.addresses[1].to_string(), "leave");
+    wait_until(|| stats(&mut nodes, 1)["leaving"] == true);
+    nodes.kill(1);
+    finish(leave, "", 3, "no other member confirms");
+}
+
+#[test]
 fn a_pause_during_a_leave_is_not_taken_for_a_crash() {
     let mut nodes = Nodes::with_settings(3, 1, "--forget-after-ms 600000 --suspect-after-ms 9000");
     nodes.check("load", &lines(0..100, "v"), 0, "");

@@ -45,10 +45,7 @@ pub fn run(
     // that has left or crashed.
     let stats = stats_of(&client.ask(address, Operation::GetStats)?);
     let advertised = stats.address;
-    let placement = match advertised.map(|_| client.fetch_placement(address)) {
-        Some(Err(error @ Error::TimedOut { .. })) => return Err(error.into()),
-        result => result.and_then(Result::ok),
-    };
+    let placement = advertised.map(|_| client.fetch_placement(address)).transpose()?;
     let members = placement.iter().flat_map(|placement| placement.members());
     let others: Vec<SocketAddr> = members
         .filter(|member| member.is_alive && Some(member.address) != advertised)
@@ -64,6 +61,11 @@ pub fn run(
                 Silence::Crashed => {
                     return Err(Failure::NotReached(format!(
                         "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
+                    )));
+                }
+                Silence::Unexplained => {
+                    return Err(Failure::NotReached(format!(
+                        "{name} stopped answering, and no other member confirms that it has left; keep its data directory until `health` passes on the others"
                     )));
                 }
                 Silence::Paused => {}
@@ -122,6 +124,8 @@ enum Silence {
     Crashed,
     /// It answers again.
     Paused,
+    /// The other members are silent too, or have no verdict.
+    Unexplained,
 }
 
 /// Asks the other members and the silent node until one of them explains the silence.
@@ -138,17 +142,17 @@ fn explain(
         let down = stats.iter().flat_map(|stats| &stats.down);
         // The ID tells the node from a dead member that had its address before.
         let verdicts: Vec<_> = down.filter(|member| member.id == node.id).map(|member| member.left).collect();
-        if stats.is_empty() || verdicts.contains(&true) {
+        if verdicts.contains(&true) {
             return Ok(Silence::Left);
         }
         if !client.wait_until_gone(address, Duration::ZERO, |_| {})? {
             return Ok(Silence::Paused);
         }
-        if verdicts.len() == stats.len() {
-            break;
+        if !stats.is_empty() && verdicts.len() == stats.len() {
+            return Ok(Silence::Crashed);
         }
     }
-    Ok(Silence::Crashed)
+    Ok(Silence::Unexplained)
 }
 
 #[cfg(test)]
