@@ -47,7 +47,7 @@ fn a_leave_that_no_member_confirms_is_not_a_success() {
     let mut nodes = Nodes::with_settings(2, 1, "--forget-after-ms 600000 --suspect-after-ms 9000");
     nodes.check("load", &lines(0..100, "v"), 0, "");
     nodes.processes[0].signal(Signal::STOP);
-    let leave = Nodes::command_at(&nodes.addresses[1].to_string(), "leave");
+    let leave = Nodes::command_at(&nodes.addresses[1].to_string(), "leave --wait-seconds 8");
     wait_until(|| stats(&mut nodes, 1)["leaving"] == true);
     nodes.kill(1);
     finish(leave, "", 3, "no other member confirms");
@@ -57,7 +57,7 @@ fn a_leave_that_no_member_confirms_is_not_a_success() {
 fn a_pause_during_a_leave_is_not_taken_for_a_crash() {
     let mut nodes = Nodes::with_settings(3, 1, "--forget-after-ms 600000 --suspect-after-ms 9000");
     nodes.check("load", &lines(0..100, "v"), 0, "");
-    let leave = Nodes::command_at(&nodes.addresses[1].to_string(), "leave --wait-seconds 4");
+    let leave = Nodes::command_at(&nodes.addresses[1].to_string(), "leave --wait-seconds 8");
     wait_until(|| stats(&mut nodes, 1)["leaving"] == true);
     // The leave cannot end without this receiver.
     nodes.processes[2].signal(Signal::STOP);

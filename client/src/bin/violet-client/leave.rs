@@ -11,8 +11,6 @@ use violet_client::{Client, Error, Operation, Server, Status};
 use violet_stats::Stats;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
-/// The other members notice within this time that a node is gone.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The options of `leave`.
 #[derive(Debug, clap::Args)]
@@ -55,29 +53,37 @@ pub fn run(
     let (begun, limit) = (Instant::now(), Duration::from_secs(arguments.wait_seconds));
     loop {
         let wait = PROGRESS_EVERY.min(limit.saturating_sub(begun.elapsed()));
-        if client.wait_until_gone(address, wait, |_| {})? {
-            match advertised.map_or(Ok(Silence::Left), |_| explain(client, address, &stats, &others))? {
-                Silence::Left => return report.left(name),
-                Silence::Crashed => {
+        let is_silent = client.wait_until_gone(address, wait, |_| {})?;
+        let replies = client.ask_each(&others, Operation::GetStats);
+        let receivers: Vec<_> = replies.iter().flatten().map(stats_of).collect();
+        if is_silent {
+            // A course server has no members that could confirm anything.
+            match advertised.map_or(Some(true), |_| has_left(&stats, &receivers)) {
+                Some(true) => return report.left(name),
+                Some(false) if client.wait_until_gone(address, Duration::ZERO, |_| {})? => {
                     return Err(Failure::NotReached(format!(
-                        "{name} stopped answering before it had handed off its data; keep its data directory, restart it and retry"
+                        "{name} stopped answering before it had handed off its data; keep its data directory, restart or reconnect it and retry"
                     )));
                 }
-                Silence::Unexplained => {
+                None if limit <= begun.elapsed() => {
                     return Err(Failure::NotReached(format!(
                         "{name} stopped answering, and no other member confirms that it has left; keep its data directory until `health` passes on the others"
                     )));
                 }
-                Silence::Paused => {}
+                _ => report.hint(&format!("{name} is silent; waiting for a member to confirm its leave")),
             }
+            continue;
         }
         if limit <= begun.elapsed() {
             return Err(Failure::StillThere(name.clone(), arguments.wait_seconds));
         }
         let current =
             client.ask(address, Operation::GetStats).map(|reply| stats_of(&reply)).unwrap_or_default();
-        let replies = client.ask_each(&others, Operation::GetStats);
-        let receivers: Vec<_> = replies.iter().flatten().map(stats_of).collect();
+        if current.leaving == Some(false) {
+            return Err(Failure::Refused(format!(
+                "{name} did not leave: its leave was cancelled, it restarted, or the other members left first"
+            )));
+        }
         let silent =
             others.iter().zip(&replies).find(|(_, reply)| reply.is_err()).map(|(address, _)| *address);
         report.still_leaving(
@@ -85,16 +91,14 @@ pub fn run(
             begun.elapsed().as_secs(),
             &progress(&current, &receivers, silent).unwrap_or_default(),
         );
-        if current.leaving == Some(false) {
-            return Err(Failure::Refused(format!(
-                "{name} did not leave: its leave was cancelled, or it restarted"
-            )));
-        }
     }
 }
 
 /// The remaining work. The node frees its keys only after the others have copied them.
 fn progress(node: &Stats, others: &[Stats], silent: Option<SocketAddr>) -> Option<String> {
+    if others.is_empty() {
+        return Some(": no other member answers; start one that can take the data".into());
+    }
     let silent =
         silent.map(|address| format!("; {address} does not answer, and is not counted")).unwrap_or_default();
     let to_copy: u64 = others.iter().map(|stats| stats.repair.filling_partitions).sum();
@@ -118,41 +122,13 @@ fn begin(client: &mut Client, server: &Server) -> Result<(), Failure> {
     }
 }
 
-/// Why a leaving node has stopped answering.
-enum Silence {
-    Left,
-    Crashed,
-    /// It answers again.
-    Paused,
-    /// The other members are silent too, or have no verdict.
-    Unexplained,
-}
-
-/// Asks the other members and the silent node until one of them explains the silence.
-fn explain(
-    client: &mut Client,
-    address: SocketAddr,
-    node: &Stats,
-    others: &[SocketAddr],
-) -> Result<Silence, Error> {
-    let begun = Instant::now();
-    while begun.elapsed() < CONFIRMED_WITHIN {
-        let stats: Vec<_> =
-            client.ask_each(others, Operation::GetStats).iter().flatten().map(stats_of).collect();
-        let down = stats.iter().flat_map(|stats| &stats.down);
-        // The ID tells the node from a dead member that had its address before.
-        let verdicts: Vec<_> = down.filter(|member| member.id == node.id).map(|member| member.left).collect();
-        if verdicts.contains(&true) {
-            return Ok(Silence::Left);
-        }
-        if !client.wait_until_gone(address, Duration::ZERO, |_| {})? {
-            return Ok(Silence::Paused);
-        }
-        if !stats.is_empty() && verdicts.len() == stats.len() {
-            return Ok(Silence::Crashed);
-        }
-    }
-    Ok(Silence::Unexplained)
+/// Whether the other members say that a silent node has left, rather than crashed. `None` if they do not know yet.
+fn has_left(node: &Stats, others: &[Stats]) -> Option<bool> {
+    let down = others.iter().flat_map(|stats| &stats.down);
+    // The ID tells the node from a dead member that had its address before.
+    let verdicts: Vec<_> = down.filter(|member| member.id == node.id).map(|member| member.left).collect();
+    let has_left = verdicts.contains(&true);
+    (has_left || (!others.is_empty() && verdicts.len() == others.len())).then_some(has_left)
 }
 
 #[cfg(test)]
@@ -170,7 +146,8 @@ mod tests {
         let text = progress(&node, &others, None).unwrap();
         assert_eq!(text, ": the other members have 7 partitions to copy, and it holds 9 keys");
         assert_eq!(progress(&Stats::default(), &others, None), None);
-        let text = progress(&node, &[], Some(([10, 0, 0, 1], 1).into())).unwrap();
+        let text = progress(&node, &others, Some(([10, 0, 0, 1], 1).into())).unwrap();
         assert!(text.ends_with("9 keys; 10.0.0.1:1 does not answer, and is not counted"), "{text}");
+        assert!(progress(&node, &[], None).unwrap().contains("no other member answers"));
     }
 }
