@@ -275,7 +275,6 @@ mod tests {
             members: vec![(std::net::Ipv4Addr::LOCALHOST, 1).into()],
             log,
             huge_pages: false,
-            has_unresolved_seeds: false,
             is_supervised: true,
             sites: BTreeMap::new(),
         };

@@ -126,7 +126,7 @@ pub struct Listed {
     pub skipped: Vec<String>,
     /// Why some seed cannot reach this node.
     pub unreachable: Option<loopback::Unreachable>,
-    /// Whether an address comes from a host name, which may stand for more addresses later.
+    /// Whether the list has a host name, which may stand for more addresses later.
     pub has_names: bool,
 }
 
@@ -182,7 +182,6 @@ pub fn boot(
             client_keys,
             read_only_keys,
             members,
-            has_unresolved_seeds: !unknown.is_empty(),
             is_supervised: false,
             sites,
             log,
@@ -402,7 +401,8 @@ fn parse_members(path: &Path, text: &str, own: SocketAddr) -> Result<Listed, Boo
         };
         members.push((server.address, site));
     }
-    let has_names = servers.iter().any(|server| server.name.parse::<SocketAddr>().is_err());
+    let has_names =
+        !unknown.is_empty() || servers.iter().any(|server| server.name.parse::<SocketAddr>().is_err());
     let unreachable = loopback::check_own_address(own, &servers);
     Ok(Listed { members, unknown, skipped, unreachable, has_names })
 }

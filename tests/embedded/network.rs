@@ -99,7 +99,6 @@ fn start(settings: &[(&str, &str)], members: &[SocketAddr]) -> Server {
         members: members.to_vec(),
         log: None,
         huge_pages: false,
-        has_unresolved_seeds: false,
         is_supervised: true,
         sites: std::collections::BTreeMap::new(),
     };

@@ -34,7 +34,6 @@ fn start(settings: &[(&str, &str)]) -> (Vec<SocketAddr>, Vec<Server>) {
             members: members.clone(),
             log: None,
             huge_pages: false,
-            has_unresolved_seeds: false,
             is_supervised: true,
             sites: std::collections::BTreeMap::new(),
         };

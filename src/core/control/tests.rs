@@ -36,7 +36,6 @@ fn boot(seeds: Vec<SocketAddr>) -> Boot {
         sites: BTreeMap::new(),
         log: None,
         huge_pages: false,
-        has_unresolved_seeds: false,
         is_supervised: true,
     }
 }

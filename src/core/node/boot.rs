@@ -29,8 +29,6 @@ pub struct Boot {
     pub read_only_keys: Vec<AccessKey>,
     /// The seed addresses, which may include this node's.
     pub members: Vec<SocketAddr>,
-    /// The seed list has names that have not resolved.
-    pub has_unresolved_seeds: bool,
     /// A supervisor starts all members and lists them as seeds, so no other node can know this one.
     pub is_supervised: bool,
     /// The sites given in the seed list.

@@ -456,7 +456,6 @@ fn a_server_listens_on_its_port_by_tcp_too() {
         members: vec![],
         log: None,
         huge_pages: false,
-        has_unresolved_seeds: false,
         is_supervised: true,
         sites: std::collections::BTreeMap::new(),
     };

@@ -35,7 +35,6 @@ fn a_stalled_disk_bounds_what_a_load_can_buffer() {
         sites: std::collections::BTreeMap::new(),
         log: Some(Arc::clone(&log)),
         huge_pages: false,
-        has_unresolved_seeds: false,
         is_supervised: true,
     };
     let node = Control::start(&config, &boot, Arc::default()).node;

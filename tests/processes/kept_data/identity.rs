@@ -186,6 +186,13 @@ fn a_moved_node_waits_for_a_name_to_list_its_members() {
     assert_eq!(waiting.wait().code(), Some(2));
     stayer.process.signal(Signal::CONT);
 
+    // Nor does a name without an address show that the directory has moved.
+    std::fs::write(&list, "gone.example.invalid:1\n").expect("a file");
+    let mut unresolved = serve(&data, new);
+    unresolved.args(["--await-members-s", "1", "--servers"]).arg(&list);
+    assert_eq!(Process::spawn(unresolved.stdout(Stdio::null())).wait().code(), Some(2));
+
+    std::fs::write(&list, &name).expect("a file");
     let moved = Node::start(&data, new, &format!("--gossip wan --servers {}", list.display()));
     moved.await_readyz("waiting for host names to resolve");
     std::fs::write(&list, format!("{name}{staying}\n")).expect("a file");
