@@ -146,7 +146,7 @@ GROUPS = {
 #: Pixels: the picture's width, the plot's edges and top, and the height of a row.
 WIDTH, LEFT, RIGHT, TOP, STEP = 820, 350, 790, 84, 17
 #: The ends of the logarithmic axis, and its ticks.
-LOWEST, HIGHEST, TICKS = 0.15, 12, (0.25, 0.5, 1, 2, 4, 8)
+LOWEST, HIGHEST, TICKS = 0.1, 12, (0.25, 0.5, 1, 2, 4, 8)
 #: Differences under a tenth are ties.
 TIE = (0.9, 1.1)
 AHEAD, TIED, BEHIND = "#6a3fb5", "#666", "#c25400"
