@@ -56,22 +56,24 @@ pub fn run(
         let is_silent = client.wait_until_gone(address, wait, |_| {})?;
         let replies = client.ask_each(&others, Operation::GetStats);
         let receivers: Vec<_> = replies.iter().flatten().map(stats_of).collect();
-        if is_silent {
-            // A course server has no members that could confirm anything.
-            match advertised.map_or(Some(true), |_| has_left(&stats, &receivers)) {
-                Some(true) => return report.left(name),
-                Some(false) if client.wait_until_gone(address, Duration::ZERO, |_| {})? => {
-                    return Err(Failure::NotReached(format!(
-                        "{name} stopped answering before it had handed off its data; keep its data directory, restart or reconnect it and retry"
-                    )));
-                }
-                None if limit <= begun.elapsed() => {
-                    return Err(Failure::NotReached(format!(
-                        "{name} stopped answering, and no other member confirms that it has left; keep its data directory until `health` passes on the others"
-                    )));
-                }
-                _ => report.hint(&format!("{name} is silent; waiting for a member to confirm its leave")),
+        // A course server has no members that could confirm anything.
+        let verdict = advertised.map_or(Some(true), |_| has_left(&stats, &receivers));
+        if is_silent && verdict == Some(true) {
+            return report.left(name);
+        }
+        // A paused node may have resumed while the others were asked.
+        if is_silent && client.wait_until_gone(address, Duration::ZERO, |_| {})? {
+            if verdict.is_some() {
+                return Err(Failure::NotReached(format!(
+                    "{name} stopped answering before it had handed off its data; keep its data directory, restart or reconnect it and retry"
+                )));
             }
+            if limit <= begun.elapsed() {
+                return Err(Failure::NotReached(format!(
+                    "{name} stopped answering, and no other member confirms that it has left; keep its data directory until `health` passes on the others"
+                )));
+            }
+            report.hint(&format!("{name} is silent; waiting for a member to confirm its leave"));
             continue;
         }
         if limit <= begun.elapsed() {
