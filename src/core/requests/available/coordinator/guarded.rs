@@ -216,7 +216,7 @@ impl Coordinator {
         turn.outbox.count(Metric::DroppedUnavailable);
         match op.kind.has_failed() {
             true => self.reply_cache.forget(op.request),
-            false => self.reply_cache.record_or_count(turn, op.request, Progress::Replicated),
+            false => self.reply_cache.suspend(op.request),
         }
         self.shared.omit_reply(turn, &op.client);
     }
