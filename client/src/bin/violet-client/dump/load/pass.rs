@@ -288,16 +288,18 @@ impl<'a, 'c> Pass<'a, 'c> {
         let written_of = |entry: &Entry| entry.record.written.filter(|written| written.time <= versions.time);
         let dated =
             Vec::from_iter(batch.iter().filter(|entry| written_of(entry).is_some()).map(Entry::place));
-        let tombstone_floor =
-            if dated.is_empty() { None } else { versions.read_tombstone_floor(self.cluster)? };
-        let Survey { held, unproven } = match tombstone_floor {
-            Some(_) => replicate::survey(self.cluster, &dated)?,
-            None if versions.was_empty => return Ok(()),
-            None => {
-                let rebased = batch.iter().filter(|entry| entry.version.time <= versions.floor.window_end());
-                let keys = Vec::from_iter(rebased.map(Entry::place));
-                Survey { held: replicate::read(self.cluster, &keys, Trust::Any)?, ..Survey::default() }
-            }
+        let read_floor = || versions.read_tombstone_floor(self.cluster);
+        let may_meet_deletes =
+            !dated.is_empty() && !self.cluster.is_cache && (!versions.was_empty || read_floor()?.is_some());
+        let (Survey { held, unproven }, tombstone_floor) = if may_meet_deletes {
+            // The floor is read last, so that it covers every tombstone that the survey no longer finds.
+            (replicate::survey(self.cluster, &dated)?, read_floor()?)
+        } else if versions.was_empty {
+            return Ok(());
+        } else {
+            let rebased = batch.iter().filter(|entry| entry.version.time <= versions.floor.window_end());
+            let keys = Vec::from_iter(rebased.map(Entry::place));
+            (Survey { held: replicate::read(self.cluster, &keys, Trust::Any)?, ..Survey::default() }, None)
         };
         batch.retain_mut(|entry| {
             let Some(written) = written_of(entry) else { return true };
