@@ -95,6 +95,9 @@ pub fn load_average() -> Option<f64> {
     fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
 }
 
+/// The kernel lists sockets page by page, and can skip one if another is closed meanwhile. So one read proves no absence.
+const SOCKET_TABLE_READS: usize = 10;
+
 /// Whether the process has a UDP socket on this port, in a network namespace that has this IP address.
 pub fn owns_udp_port(pid: i32, address: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
@@ -105,9 +108,10 @@ pub fn owns_udp_port(pid: i32, address: SocketAddr) -> bool {
     if !ip.is_loopback() && !lists_as_local(&read(&format!("{net}/{table}")), ip) {
         return false;
     }
-    let inodes = udp_inodes(&net, address.port());
-    process::open_files(pid.cast_unsigned())
-        .any(|target| inodes.iter().any(|inode| target.to_string_lossy() == format!("socket:[{inode}]")))
+    let files = Vec::from_iter(process::open_files(pid.cast_unsigned()));
+    (0..SOCKET_TABLE_READS)
+        .flat_map(|_| udp_inodes(&net, address.port()))
+        .any(|inode| files.iter().any(|target| target.to_string_lossy() == format!("socket:[{inode}]")))
 }
 
 /// Whether the text of `fib_trie` (IPv4) or `if_inet6` (IPv6) has `ip` as the address of an interface.
@@ -293,6 +297,21 @@ mod tests {
         stranger.wait().unwrap();
         assert!(refused.unwrap_err().to_string().contains("does not own the port"));
         assert!(!owns_udp_port(own, SocketAddr::from(([203, 0, 113, 1], address.port()))), "another host");
+    }
+
+    #[test]
+    fn the_owner_of_a_port_is_known_while_other_sockets_close() {
+        let bind = |count| Vec::from_iter((0..count).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()));
+        let sockets = bind(100);
+        let is_owned =
+            |socket: &UdpSocket| owns_udp_port(std::process::id() as i32, socket.local_addr().unwrap());
+        std::thread::scope(|scope| {
+            let checks = scope.spawn(|| sockets.iter().cycle().take(1_000).all(is_owned));
+            while !checks.is_finished() {
+                drop(bind(20));
+            }
+            assert!(checks.join().unwrap());
+        });
     }
 
     #[test]
