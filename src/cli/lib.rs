@@ -168,7 +168,8 @@ fn serve(matches: &ArgMatches) -> Result<ExitCode, Failure> {
                 let start = || Server::start_with(&config, clock, boot, Arc::clone(&credentials));
                 match backoff.standing_refusal(&members).map_or_else(start, Err) {
                     Err(error) if unused.has_names && backoff.awaits_seeds(&error, &members, &config) => {
-                        error.to_string()
+                        // The refusal's advice would mislead an operator who has only mistyped a name.
+                        unused.unknown.first().map_or_else(|| error.to_string(), ToString::to_string)
                     }
                     started => break (started?, members, unused),
                 }

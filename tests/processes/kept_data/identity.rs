@@ -190,7 +190,11 @@ fn a_moved_node_waits_for_a_name_to_list_its_members() {
     std::fs::write(&list, "gone.example.invalid:1\n").expect("a file");
     let mut unresolved = serve(&data, new);
     unresolved.args(["--await-members-s", "1", "--servers"]).arg(&list);
-    assert_eq!(Process::spawn(unresolved.stdout(Stdio::null())).wait().code(), Some(2));
+    let mut waiting = Process::spawn(unresolved.stdout(Stdio::null()));
+    let log = waiting.child.stderr.take().expect("a pipe");
+    assert_eq!(waiting.wait().code(), Some(2));
+    let log = std::io::read_to_string(log).expect("text");
+    assert!(log.contains("gone.example.invalid") && log.contains("last used at"), "{log}");
 
     std::fs::write(&list, &name).expect("a file");
     let moved = Node::start(&data, new, &format!("--gossip wan --servers {}", list.display()));
