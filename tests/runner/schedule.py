@@ -86,6 +86,12 @@ def run(checks: list[Check], timeout: float) -> Generator[Outcome, None, None]:
     """Yields the outcomes as they come. Closing the generator stops the checks that run."""
     queues = {lane: deque(check for check in checks if check.lane is lane) for lane in Lane}
     running: list[Running] = []
+    last_real_time_at = time.monotonic()
+
+    def has_timed_out(one: Running) -> bool:
+        # The real-time checks can starve an idle one, so its time counts from their end.
+        since = max(one.started_at, last_real_time_at) if one.is_idle else one.started_at
+        return timeout < time.monotonic() - since
 
     def count(lane: Lane) -> int:
         return sum(one.check.lane is lane for one in running)
@@ -102,7 +108,9 @@ def run(checks: list[Check], timeout: float) -> Generator[Outcome, None, None]:
             fill(Lane.WAITING, 0 if count(Lane.EXCLUSIVE) else WAITING_MAX)
             fill(Lane.COMPUTING, len(os.sched_getaffinity(0)))
             time.sleep(0.01)
-            for one in [one for one in running if one.has_ended() or timeout < one.seconds()]:
+            if count(Lane.COMPUTING) < len(running):
+                last_real_time_at = time.monotonic()
+            for one in [one for one in running if one.has_ended() or has_timed_out(one)]:
                 running.remove(one)
                 yield one.end()
     finally:
