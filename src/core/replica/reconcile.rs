@@ -47,7 +47,7 @@ pub const COLLECTING_WITHIN: Duration = Duration::from_secs(3);
 /// Tombstones are retained for an absent member for this many times `hint-keep-s`, which is a week by default.
 pub const RETAINED_HINT_KEEPS: u32 = 168;
 /// Other outdated nodes get this long to begin their own check, before this node copies from them.
-const OTHERS_BEGIN_WITHIN: Duration = Duration::from_secs(2);
+pub const OTHERS_BEGIN_WITHIN: Duration = Duration::from_secs(2);
 
 /// The node's components that the reconciler uses.
 #[derive(Debug)]
